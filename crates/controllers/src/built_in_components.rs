@@ -13,6 +13,7 @@ use std::sync::Arc;
 use api::core::v1::{Node, Service};
 use api::intstr::IntOrString;
 use client::{Event, Informer, Key, Store, key_of};
+use ordered::CollectOrdered;
 
 use crate::cached_pod::{Condition, Pod, Status};
 use crate::context::{name, namespace};
@@ -39,7 +40,7 @@ pub fn nodeless_endpoints(service: &Service) -> MachineEndpoints {
         Some((machine.to_owned(), endpoint.parse().ok()?))
     };
     let value = service.metadata.annotations.as_ref().and_then(|all| all.get(ANNOTATION));
-    value.into_iter().flat_map(|value| value.split(',')).filter_map(entry).collect()
+    value.into_iter().flat_map(|value| value.split(',')).filter_map(entry).collect_set()
 }
 
 /// The inverse of [`nodeless_endpoints`].

@@ -6,11 +6,12 @@
 //! the store must also be past the write's [`Receipt`]. A deletion has no receipt, and is expected for five
 //! minutes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use client::{Key, Object, Receipt, Store, WorkQueue, key_of};
+use ordered::CollectOrdered;
 use tokio::time::Instant;
 
 use crate::cached_pod::Pod;
@@ -28,7 +29,7 @@ pub(crate) struct Expectations {
 
 #[derive(Default)]
 struct Records {
-    by_key: BTreeMap<Key, ExpectationRecord>,
+    by_key: HashMap<Key, ExpectationRecord>,
     /// Each expected deletion as pod and key, to find the keys of a pod that names no owner.
     by_pod: BTreeSet<(Key, Key)>,
 }
@@ -73,7 +74,7 @@ impl Expectations {
     /// Records creations, and deletions of pods chosen from the store, that are about to be requested.
     pub(crate) fn expect(&self, key: &Key, creations: usize, chosen: &[Arc<Pod>]) {
         let chosen = chosen.iter().map(|pod| key_of(&**pod));
-        self.set(key, creations, chosen.clone().collect());
+        self.set(key, creations, chosen.clone().collect_set());
         // Another client's deletion may have been observed since the pods were chosen. No further event would
         // come then.
         for pod in chosen {

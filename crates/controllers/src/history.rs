@@ -12,6 +12,7 @@ use apimachinery::codec::{json, normal_form};
 use apimachinery::patch::strategic_merge;
 use client::{Client, Kind};
 use kinds::pod_template::safe_encode;
+use ordered::StableSort;
 use serde::Serialize;
 use tree::Value;
 
@@ -100,7 +101,7 @@ pub(crate) fn restored<K: Kind + Serialize>(object: &K, revision: &ControllerRev
 
 /// Sorts by revision number, then oldest first, then by name.
 pub(crate) fn sort(revisions: &mut [Arc<ControllerRevision>]) {
-    revisions.sort_by(|a, b| {
+    revisions.stable_sort_by(|a, b| {
         let key = |r: &ControllerRevision| {
             (r.revision, r.metadata.creation_timestamp.as_ref().map(|time| time.0), r.metadata.name.clone())
         };

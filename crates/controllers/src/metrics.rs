@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use exposition::Samples;
 pub(crate) use exposition::labels as text;
+use ordered::CollectOrdered;
 use tokio::time::Instant;
 
 /// One metric, with all its labels.
@@ -195,7 +196,7 @@ impl Metrics {
         for shown in all.values() {
             let read =
                 shown.read.iter().flat_map(|read| read()).map(|(at, value)| (at, Value::Number(value)));
-            let read: BTreeMap<String, Value> = read.collect();
+            let read: BTreeMap<String, Value> = read.collect_map();
             let Metric { name, help, sort } = shown.metric;
             if shown.values.is_empty() && read.is_empty() {
                 continue;

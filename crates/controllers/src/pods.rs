@@ -9,6 +9,7 @@ use api::core::v1::{self, PodTemplateSpec};
 use api::meta::v1::{ObjectMeta, OwnerReference};
 use client::{Event, Informer};
 use jiff::Timestamp;
+use ordered::StableSort;
 
 use crate::cached_pod::{Condition, Pod, Status};
 
@@ -144,7 +145,7 @@ pub(crate) fn sort_for_deletion<P: AsRef<Pod>>(
     rank: &BTreeMap<String, usize>,
     now: Timestamp,
 ) {
-    pods.sort_by(|a, b| compare_for_deletion(a.as_ref(), b.as_ref(), rank, now));
+    pods.stable_sort_by(|a, b| compare_for_deletion(a.as_ref(), b.as_ref(), rank, now));
 }
 
 fn compare_for_deletion(a: &Pod, b: &Pod, rank: &BTreeMap<String, usize>, now: Timestamp) -> Ordering {

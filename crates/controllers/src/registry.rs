@@ -1,5 +1,7 @@
 //! The list of controllers, and their selection by `--controllers`.
 
+use ordered::StableSort;
+
 use crate::context::Context;
 use crate::{
     Config, ConfigError, bootstrap, certificates, clusterroleaggregation, cronjob, daemon, deployment,
@@ -333,9 +335,9 @@ pub fn names() -> impl Iterator<Item = &'static str> {
 /// The help text of `--controllers`, in upstream's wording, with upstream's names.
 pub fn help() -> String {
     let mut all: Vec<&str> = names().chain(GATED).collect();
-    all.sort_unstable();
+    all.stable_sort();
     let mut off = DISABLED_BY_DEFAULT.to_vec();
-    off.sort_unstable();
+    off.stable_sort();
     format!(
         "A list of controllers to enable. '*' enables all on-by-default controllers, 'foo' enables the controller named \
          'foo', '-foo' disables the controller named 'foo'.\nAll controllers: {}\nDisabled-by-default controllers: {}",

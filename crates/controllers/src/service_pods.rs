@@ -1,7 +1,7 @@
 //! Code shared by the Endpoints and EndpointSlice controllers: a Service's pods, with their addresses and
 //! ports.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -11,6 +11,7 @@ use api::intstr::IntOrString;
 use api::meta::v1::ObjectMeta;
 use client::{ByLabels, BySelector, Event, Informer, Key, Store, WorkQueue, key_of, service_selector};
 use jiff::Timestamp;
+use ordered::StableSort;
 
 use crate::cached_pod::{HasLabels as _, Pod};
 use crate::context::{name, namespace, uid};
@@ -70,7 +71,7 @@ pub(crate) fn annotate(meta: &mut ObjectMeta, key: &str, value: Option<String>) 
 /// (upstream's `TriggerTimeTracker`).
 #[derive(Default)]
 pub(crate) struct TriggerTimes {
-    seen: Mutex<BTreeMap<Key, TransitionTimes>>,
+    seen: Mutex<HashMap<Key, TransitionTimes>>,
 }
 
 /// The second of the last readiness transition of each pod of a Service, sorted by the hash of the pod's name.
@@ -83,7 +84,7 @@ impl TriggerTimes {
         let hash = |pod: &Pod| BuildHasherDefault::<DefaultHasher>::new().hash_one(name(pod));
         let mut now: TransitionTimes =
             pods.iter().filter_map(|pod| Some((hash(pod), ready(pod)?.0.as_second()))).collect();
-        now.sort_unstable();
+        now.stable_sort();
         let before =
             self.seen.lock().unwrap_or_else(PoisonError::into_inner).insert(key_of(service), now.clone());
         let Some(before) = before else {

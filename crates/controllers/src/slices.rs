@@ -9,6 +9,7 @@ pub(crate) use api::labels::SERVICE_NAME;
 use api::meta::v1::DeleteOptions;
 use apimachinery::names::BASE_MAX;
 use client::{Client, Event, Key, Store, key_of};
+use ordered::{CollectOrdered, StableSort};
 
 use crate::context::{name, namespace};
 use crate::error::ErrorContext;
@@ -98,7 +99,7 @@ pub(crate) type Ports = Vec<(Option<String>, Option<String>, Option<i32>, Option
 pub(crate) fn port_key(ports: Option<&[EndpointPort]>) -> Ports {
     let one = |p: &EndpointPort| (p.name.clone(), p.protocol.clone(), p.port, p.app_protocol.clone());
     let mut key: Ports = ports.unwrap_or_default().iter().map(one).collect();
-    key.sort();
+    key.stable_sort();
     key
 }
 
@@ -139,7 +140,7 @@ pub(crate) fn difference(existing: &[Arc<EndpointSlice>], changes: &[Changes]) -
         let updated = changes.update.iter().map(name::<EndpointSlice>);
         updated.chain(changes.delete.iter().map(|slice| name(&**slice)))
     });
-    let names: BTreeSet<&str> = names.collect();
+    let names: BTreeSet<&str> = names.collect_set();
     let before = all(existing.iter().map(|slice| &**slice).filter(|slice| names.contains(name(*slice))));
     let after = all(changes.iter().flat_map(|changes| changes.create.iter().chain(&changes.update)));
     let (mut kept, mut changed) = (0_usize, 0_usize);

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset};
+use ordered::StableSort;
 
 /// Name, protocol, number, application protocol.
 type PortKey = (Option<String>, Option<String>, i32, Option<String>);
@@ -89,7 +90,7 @@ impl Subsets {
         for (port, mut members) in self.ports {
             members.iter_mut().for_each(|member| member.0 = places[member.0]);
             // Not ready sorts first, so it survives deduplication.
-            members.sort_unstable();
+            members.stable_sort();
             members.dedup_by_key(|member| member.0);
             let port = port.map(|(name, protocol, port, app_protocol)| EndpointPort {
                 name,

@@ -13,6 +13,7 @@ use api::meta::v1::{MicroTime, ObjectMeta, OwnerReference, Time};
 use api::resource::Quantity;
 use jiff::Timestamp;
 use kinds::volume_binding::annotation;
+use ordered::CollectOrdered;
 
 use crate::addresses::parse_all;
 use crate::containers::later;
@@ -45,7 +46,7 @@ const HEALTHY: [[&str; 4]; 4] = [
 
 /// A node to register. It gets its status from [`with_status`].
 pub fn new(name: &str, labels: BTreeMap<String, String>, taints: Vec<Taint>) -> Node {
-    let labels = default_labels(name).into_iter().chain(labels).collect();
+    let labels = default_labels(name).into_iter().chain(labels).collect_map();
     Node {
         metadata: ObjectMeta { name: Some(name.into()), labels: Some(labels), ..ObjectMeta::default() },
         spec: Some(NodeSpec { taints: (!taints.is_empty()).then_some(taints), ..NodeSpec::default() }),
@@ -72,7 +73,7 @@ pub(crate) fn default_labels(name: &str) -> BTreeMap<String, String> {
         ("beta.kubernetes.io/arch", "amd64"),
         (SIMULATED_LABEL, "true"),
     ];
-    all.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+    all.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect_map()
 }
 
 pub fn is_hollow(node: &Node) -> bool {

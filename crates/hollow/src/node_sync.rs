@@ -8,6 +8,7 @@ use api::coordination::v1::Lease;
 use api::core::v1::Node;
 use client::{Client, Event, Informer, Key, Kind as _, Patch, Store, WorkQueue, key_of};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use ordered::CollectOrdered;
 use tree::json;
 
 use crate::Scope;
@@ -25,7 +26,7 @@ const EXCLUDE_DISRUPTION: &str = "node.kubernetes.io/exclude-disruption";
 /// Creates the nodes that do not exist. Start with [`node::new`].
 pub async fn register(client: &Client, scope: &Scope, nodes: Vec<Node>) -> client::Result<()> {
     let existing = client.dynamic(&Node::gvr()).list_metadata("", &scope.nodes()).await?.items;
-    let existing: BTreeSet<_> = existing.into_iter().map(|node| node.metadata.name).collect();
+    let existing: BTreeSet<_> = existing.into_iter().map(|node| node.metadata.name).collect_set();
     let missing: Vec<Node> =
         nodes.into_iter().filter(|node| !existing.contains(&node.metadata.name)).collect();
     let create = |node: Node| async move {

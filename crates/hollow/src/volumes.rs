@@ -21,7 +21,7 @@ pub fn default_storage_class() -> StorageClass {
     StorageClass {
         metadata: ObjectMeta {
             name: Some("local-path".into()),
-            annotations: Some([is_default].into()),
+            annotations: Some(ordered::btree_map([is_default])),
             ..ObjectMeta::default()
         },
         provisioner: PROVISIONER.into(),
@@ -115,7 +115,7 @@ fn volume(claim: &PersistentVolumeClaim, class: &StorageClass) -> PersistentVolu
         }),
         metadata: ObjectMeta {
             name: Some(name),
-            annotations: Some([(PROVISIONED_BY.into(), PROVISIONER.into())].into()),
+            annotations: Some(ordered::btree_map([(PROVISIONED_BY.into(), PROVISIONER.into())])),
             ..ObjectMeta::default()
         },
         status: None,

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 
+use ordered::CollectOrdered;
+
 use crate::cli::{self, Command};
 use crate::error::os_message;
 use crate::settings::paths;
@@ -71,7 +73,7 @@ pub fn files(mut unreadable: impl FnMut(&Path, &std::io::Error)) -> Vec<PathBuf>
         let entries =
             entries.flatten().filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX));
         let entries = entries.filter(|entry| !entry.file_type().is_ok_and(|kind| kind.is_dir()));
-        found.extend(entries.map(|entry| paths::clean(&entry.path())).collect::<BTreeSet<_>>());
+        found.extend(entries.map(|entry| paths::clean(&entry.path())).collect_set());
     }
     found
 }
@@ -85,7 +87,7 @@ pub fn command_words(file: &Path) -> Vec<String> {
 /// The words that plugins add after these words.
 pub fn subcommands(words: &[String]) -> BTreeSet<String> {
     let next = |file: PathBuf| command_words(&file).strip_prefix(words)?.first().cloned();
-    files(|_, _| {}).into_iter().filter_map(next).collect()
+    files(|_, _| {}).into_iter().filter_map(next).collect_set()
 }
 
 pub fn summary(name: &str) -> String {

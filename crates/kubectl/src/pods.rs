@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use apimachinery::labels::Selector;
 use go_compat::quote;
+use ordered::StableSort;
 use tree::Value;
 
 use crate::discovery::Resource;
@@ -42,7 +43,7 @@ pub fn pods_for_logs(context: &Context, object: &Value, timeout: Duration) -> Re
     let selector = selector_of(object)
         .map_err(|error| error!("cannot get the logs from {}: {error}", go_type(object)))?;
     let mut pods = wait_for_pods(context, object.namespace(), &selector, timeout)?;
-    pods.sort_by_cached_key(log_rank);
+    pods.stable_sort_by_cached_key(log_rank);
     Ok(pods)
 }
 

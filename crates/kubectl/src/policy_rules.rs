@@ -1,6 +1,7 @@
 //! RBAC rules, split so that each allows one thing: for comparing them, and for the tables of `auth can-i --list`
 //! and `describe`.
 
+use ordered::StableSort;
 use tree::{Value, json};
 
 use crate::object::{ValueExt as _, with_group};
@@ -96,7 +97,7 @@ pub fn table_rows(rules: &[Value]) -> Vec<String> {
         }
     }
     // Upstream sorts by a rule's generated `String()`, which lists the fields in this order.
-    rows.sort_by_cached_key(|(target, verbs)| {
+    rows.stable_sort_by_cached_key(|(target, verbs)| {
         let list = |text: Option<&str>| format!("[{}]", text.unwrap_or_default());
         let fields = match *target {
             Target::Resource { group, resource, name } => [Some(group), Some(resource), name, None],

@@ -9,7 +9,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use futures::future::join_all;
+use ordered::CollectOrdered;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -43,7 +45,7 @@ async fn once(context: &Arc<Context>, pods: &Pods, removals: &mut Removals) {
             return;
         }
     };
-    let known: BTreeSet<String> = pods.uids().into_iter().collect();
+    let known: BTreeSet<String> = pods.uids().into_iter().collect_set();
     // Removal takes time, and new pods can arrive meanwhile. A pod gets its worker before anything is created
     // for it.
     let claimed = |uid: &str| known.contains(uid) || pods.get(uid).is_some();
@@ -83,7 +85,7 @@ async fn once(context: &Arc<Context>, pods: &Pods, removals: &mut Removals) {
     for uid in entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).filter(|uid| orphan(uid))
     {
         let removal = remove_directories(context.clone(), pods.clone(), uid.clone());
-        removals.entry(uid).or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(removal)));
+        removals.entry(uid).or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(removal.boxed())));
     }
     if let Some(links) = &context.config.container_logs_dir {
         dangling(links, &context.config.pod_logs_dir);

@@ -4,7 +4,7 @@
 //! A watch is told only which pod has changed, and sends that pod as it is now. So a slow client skips
 //! intermediate states, and never misses the last one.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use api::core::v1::Pod;
@@ -131,7 +131,7 @@ impl Watch {
             match self.changes.recv().await {
                 Ok(uid) => self.due.push_back(uid),
                 Err(RecvError::Lagged(_)) => {
-                    self.due.extend(BTreeSet::from_iter(self.sent.keys().cloned().chain(self.pods.uids())));
+                    self.due.extend(ordered::btree_set(self.sent.keys().cloned().chain(self.pods.uids())));
                 }
                 Err(RecvError::Closed) => return Ok(None),
             }

@@ -74,7 +74,7 @@ impl Runtime {
             let name = self.client.version().await?.runtime_name;
             self.name.get_or_init(|| name);
         }
-        let selector = BTreeMap::from([(labels::POD_UID.to_owned(), uid.to_owned())]);
+        let selector = ordered::btree_map([(labels::POD_UID.to_owned(), uid.to_owned())]);
         let sandboxes = v1::PodSandboxFilter { label_selector: selector.clone(), ..Default::default() };
         let containers = v1::ContainerFilter { label_selector: selector, ..Default::default() };
         let (sandboxes, containers) = tokio::try_join!(

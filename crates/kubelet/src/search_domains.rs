@@ -15,6 +15,7 @@ use cri::v1::DnsConfig;
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, join_all};
 use futures::stream::FuturesOrdered;
+use ordered::StableSort;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
@@ -71,7 +72,7 @@ impl SearchDomains {
 async fn probe(lookup: &DnsLookup, servers: &[String], domain: &str) -> Option<Vec<IpAddr>> {
     let mut servers = servers.to_vec();
     // A server is asked for addresses of its own family, and most wildcards have only an IPv4 address.
-    servers.sort_by_key(|server| server.contains(':'));
+    servers.stable_sort_by_key(|server| server.contains(':'));
     let ask = |server| timeout(TIMEOUT, lookup(server, format!("{PROBE_NAME}.{domain}")));
     let mut responses: FuturesOrdered<_> = servers.into_iter().map(ask).collect();
     loop {

@@ -3,6 +3,7 @@
 
 use super::{Config, Node, NodePortAddresses, ServicePort};
 use linux::netlink::IpNet;
+use ordered::CollectOrdered;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -29,7 +30,8 @@ pub(super) fn plan(config: &Config, node: &Node, machine: &[IpAddr], ports: &[&S
     {
         let Some(first) = ports.first().filter(|port| port.health_check_port != 0) else { continue };
         let endpoints = ports.iter().flat_map(|port| &port.endpoints);
-        let ready: BTreeSet<IpAddr> = endpoints.filter(|e| e.local && e.ready).map(|e| e.address).collect();
+        let ready: BTreeSet<IpAddr> =
+            endpoints.filter(|e| e.local && e.ready).map(|e| e.address).collect_set();
         for address in addresses(config, node, machine, first.cluster_ip.is_ipv4()) {
             let check = HealthCheck {
                 namespace: first.namespace.clone(),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use api::core::v1::Taint;
 use kinds::pod::scheduling::tolerates;
+use ordered::{CollectOrdered, StableSort};
 
 use crate::cluster::Cluster;
 use crate::framework::{CycleState, Point, Profile, Reach, Rejection};
@@ -165,9 +166,11 @@ pub fn explain(pod: &PodInfo, cluster: &mut Cluster, profile: &Profile) -> Expla
     }
     explanation.reasons =
         reasons.into_iter().map(|((plugin, reason), nodes)| (plugin, reason, nodes)).collect();
-    explanation.reasons.sort_by_key(|(.., nodes)| std::cmp::Reverse(nodes.len()));
+    explanation.reasons.stable_sort_by_key(|(.., nodes)| std::cmp::Reverse(nodes.len()));
     explanation.changes = changes.into_values().collect();
-    explanation.changes.sort_by_key(|(change, nodes)| (change.measure().1, std::cmp::Reverse(nodes.len())));
+    explanation
+        .changes
+        .stable_sort_by_key(|(change, nodes)| (change.measure().1, std::cmp::Reverse(nodes.len())));
     explanation
 }
 
@@ -236,7 +239,7 @@ fn shortage(pod: &PodInfo, node: &NodeInfo) -> Option<Change> {
 
 /// Lists the first few nodes.
 pub fn named(nodes: &[Arc<str>]) -> String {
-    let shown: BTreeSet<&str> = nodes.iter().map(AsRef::as_ref).collect();
+    let shown: BTreeSet<&str> = nodes.iter().map(AsRef::as_ref).collect_set();
     let text = shown.iter().take(MAX_LISTED_NODES).copied().collect::<Vec<_>>().join(", ");
     match nodes.len().saturating_sub(MAX_LISTED_NODES) {
         0 => text,

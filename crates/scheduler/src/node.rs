@@ -8,6 +8,7 @@ use api::meta::v1::ObjectMeta;
 use api::resource::Quantity as Text;
 use apimachinery::quantity::Quantity;
 use kinds::pod::resources;
+use ordered::CollectOrdered;
 use serde::Deserialize;
 
 use crate::pod::{HostPort, PodInfo, Uid};
@@ -139,9 +140,9 @@ impl From<Wire> for Node {
                     let size = image.size_bytes.unwrap_or(0);
                     image.names.into_iter().flatten().map(move |name| (name, size))
                 })
-                .collect(),
+                .collect_map(),
             declared_features: status.declared_features.unwrap_or_default(),
-            conditions: conditions.map(|condition| (condition.type_, condition.status)).collect(),
+            conditions: conditions.map(|condition| (condition.type_, condition.status)).collect_map(),
         }
     }
 }

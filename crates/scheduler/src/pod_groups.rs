@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::meta::v1::ObjectMeta;
 use api::scheduling::v1beta1::{self, PodGroupSpec, PodGroupStatus};
 use client::Key;
+use ordered::CollectOrdered;
 use serde::Deserialize;
 
 use crate::pod::{PodInfo, Uid};
@@ -111,7 +112,7 @@ impl GroupState {
         match (&self.spec, self.missing()) {
             (None, _) => BTreeSet::new(),
             (Some(_), 0) => std::mem::take(&mut self.waiting),
-            (Some(_), _) => self.waiting.pop_first().into_iter().collect(),
+            (Some(_), _) => self.waiting.pop_first().into_iter().collect_set(),
         }
     }
 }

@@ -169,7 +169,7 @@ impl Sampler {
         let counter = CpuCounter::of(&summary.node).map(|counter| CpuCounter { started: None, ..counter });
         let mut now = Baseline { at, node: counter, routes: summary.routes(), ..Baseline::default() };
         let reported = summary.pods.iter().flatten();
-        let reported = BTreeMap::from_iter(reported.map(|pod| (pod.pod_ref.uid.as_str(), pod)));
+        let reported = ordered::btree_map(reported.map(|pod| (pod.pod_ref.uid.as_str(), pod)));
         let mut restarts = 0;
         for pod in pods {
             let found = pod.uids.iter().find_map(|uid| reported.get(&**uid));

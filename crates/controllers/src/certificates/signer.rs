@@ -10,6 +10,7 @@ use api::ByteString;
 use api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
 use client::{Client, Key, Store, WorkQueue};
 use kinds::certificates::signers::{CLIENT, KUBELET_CLIENT, LEGACY, ParsedCsr, SERVING, rejection_reason};
+use ordered::CollectOrdered;
 
 use super::authority::{self, Authority, SigningOptions};
 use super::{QUEUE, WORKERS, conditions, has, is_issued};
@@ -94,7 +95,7 @@ pub(crate) fn start(context: &Context) {
         .signers
         .by_name()
         .map(|(name, files)| (name, Signer { files: files.clone(), held: Mutex::default() }))
-        .collect();
+        .collect_map();
     if signers.is_empty() {
         tracing::info!("no signing CA is configured; certificate signing requests stay unsigned");
         return;

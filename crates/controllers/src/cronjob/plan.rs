@@ -11,6 +11,7 @@ use client::EventType;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use kinds::cron;
+use ordered::StableSort;
 
 use super::schedule::Schedule;
 use crate::context::{name, uid};
@@ -33,7 +34,7 @@ pub(crate) fn jobs_beyond_history_limit(cron: &CronJob, jobs: &[Arc<Job>]) -> Ve
         let Some(limit) = limit.and_then(|limit| usize::try_from(limit).ok()) else { continue };
         let ended = |job: &&Arc<Job>| job::finished(job).is_some_and(|condition| condition.type_ == end);
         let mut ended: Vec<Arc<Job>> = jobs.iter().filter(ended).cloned().collect();
-        ended.sort_by_key(|job| {
+        ended.stable_sort_by_key(|job| {
             let start = job.status.as_ref().and_then(|status| status.start_time.as_ref());
             // A Job that never started sorts as the newest.
             (start.is_none(), start.map(|time| time.0), job.metadata.name.clone())

@@ -11,6 +11,7 @@ use api::intstr::IntOrString;
 use apimachinery::intstr;
 use client::EventType;
 use jiff::Timestamp;
+use ordered::StableSort;
 
 use super::failures::Failures;
 use super::placement::{ByNode, Daemon, Verdict, is_updated, target};
@@ -62,7 +63,7 @@ pub(super) fn by_node(pods: &[Arc<Pod>]) -> ByNode {
     }
     // Bound pods first, then oldest first.
     for pods in by_node.values_mut() {
-        pods.sort_by_key(|pod| {
+        pods.stable_sort_by_key(|pod| {
             let created = pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
             (Reverse(!pods::node_name(pod).is_empty()), created, name(&**pod).to_owned())
         });

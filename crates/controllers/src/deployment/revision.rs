@@ -1,5 +1,7 @@
 //! Deployment revisions: finds the new ReplicaSet and maintains the revision annotations.
 
+use ordered::StableSort;
+
 use super::size::{age_key, desired_replicas, max_surge};
 use crate::workloads::{Deployment, ReplicaSet};
 
@@ -27,7 +29,7 @@ const MAX_HISTORY_LENGTH: usize = 2000;
 
 /// The new ReplicaSet (the oldest whose template is the Deployment's) and the others.
 pub(super) fn split(d: &Deployment, mut sets: Vec<ReplicaSet>) -> (Option<ReplicaSet>, Vec<ReplicaSet>) {
-    sets.sort_by_key(age_key);
+    sets.stable_sort_by_key(age_key);
     let Some(spec) = &d.spec else { return (None, sets) };
     let place = sets.iter().position(|rs| {
         let template = rs.spec.as_ref().and_then(|spec| spec.template.as_ref());
@@ -114,7 +116,7 @@ pub(super) fn superfluous<'a>(d: &Deployment, old: &'a [ReplicaSet]) -> Vec<&'a 
     let mut cleanable: Vec<&ReplicaSet> =
         old.iter().filter(|rs| rs.metadata.deletion_timestamp.is_none()).collect();
     let excess = cleanable.len().saturating_sub(usize::try_from(limit).unwrap_or_default());
-    cleanable.sort_by_key(|rs| (revision(rs), age_key(rs)));
+    cleanable.stable_sort_by_key(|rs| (revision(rs), age_key(rs)));
     cleanable.truncate(excess);
     cleanable.retain(|rs| {
         let status = rs.status.clone().unwrap_or_default();

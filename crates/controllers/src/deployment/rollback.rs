@@ -3,6 +3,7 @@
 
 use client::EventType;
 use kinds::pod_template::TEMPLATE_HASH;
+use ordered::StableSort;
 
 use super::revision::{NOT_COPIED, revision};
 use super::{Controller, Rollout};
@@ -28,7 +29,7 @@ fn plan(d: &Deployment, sets: &[&ReplicaSet], to: i64) -> Outcome {
     let mut deployment = d.clone();
     deployment.metadata.annotations.get_or_insert_default().remove(ROLLBACK_TO);
     let mut numbers: Vec<i64> = sets.iter().filter_map(|set| revision(set)).collect();
-    numbers.sort_unstable();
+    numbers.stable_sort();
     let last = numbers.iter().rev().nth(1).copied().unwrap_or_default();
     let to = if to == 0 { last } else { to };
     let missing = |text: &str| (EventType::Warning, "DeploymentRollbackRevisionNotFound", text.to_owned());

@@ -3,6 +3,7 @@
 
 use api::intstr::IntOrString;
 use apimachinery::intstr;
+use ordered::StableSort;
 
 use super::revision::{DESIRED_REPLICAS, MAX_REPLICAS};
 use crate::context::name;
@@ -94,7 +95,7 @@ pub(super) fn new_size(d: &Deployment, total: i32, new: i32) -> i32 {
 pub(super) fn shrink_old(d: &Deployment, old: &[ReplicaSet], new: &ReplicaSet) -> Vec<Step> {
     let mut steps = Vec::new();
     let mut old: Vec<(&ReplicaSet, i32)> = old.iter().map(|rs| (rs, size(rs))).collect();
-    old.sort_by_key(|(rs, _)| age_key(rs));
+    old.stable_sort_by_key(|(rs, _)| age_key(rs));
     let total = sum(old.iter().map(|(_, size)| *size).chain([size(new)]));
     let min_available = desired_replicas(d) - max_unavailable(d);
     let mut spare = total - min_available - (size(new) - available(new));
@@ -160,12 +161,12 @@ pub(super) fn proportional(d: &Deployment, active: &[ReplicaSet]) -> Vec<Step> {
     let allowed = if desired_replicas(d) > 0 { desired_replicas(d) + max_surge(d) } else { 0 };
     let to_add = allowed - total(active);
     let mut order: Vec<&ReplicaSet> = active.iter().collect();
-    order.sort_by_key(|rs| age_key(rs));
+    order.stable_sort_by_key(|rs| age_key(rs));
     if to_add > 0 {
         order.reverse();
     }
     // A stable sort keeps the order by age among equals: the newer first when growing.
-    order.sort_by_key(|rs| std::cmp::Reverse(size(rs)));
+    order.stable_sort_by_key(|rs| std::cmp::Reverse(size(rs)));
     let mut added = 0;
     let mut steps: Vec<Step> = Vec::new();
     for rs in order {

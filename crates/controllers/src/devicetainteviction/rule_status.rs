@@ -8,6 +8,7 @@ use api::Resource;
 use api::dynamic_resources::v1::ResourceClaim;
 use api::meta::v1::Condition;
 use client::{Event, Informer, Patch};
+use ordered::CollectOrdered;
 use tree::json;
 
 use super::plan::{NO_EXECUTE, allocated, eviction, newest};
@@ -92,14 +93,14 @@ impl Controller {
         let mut evicting = rule.clone();
         evicting.spec.taint.effect = NO_EXECUTE.into();
         let (evicting, claims) = (Arc::new(evicting), self.claims_near(rule));
-        let mut pending: BTreeSet<_> = claims.iter().flat_map(|claim| users(claim)).collect();
+        let mut pending: BTreeSet<_> = claims.iter().flat_map(|claim| users(claim)).collect_set();
         pending.retain(|key| {
             let pod = self.pods.get_key(key).filter(|pod| self.is_evictable(key, pod));
             let claim = |name: &str| self.claims.get(&key.namespace, name);
             pod.is_some_and(|pod| eviction(&pod, claim, |_| Vec::new(), |_| vec![evicting.clone()]).is_some())
         });
         counts.pending_pods = pending.len();
-        counts.namespaces = pending.iter().map(|key| &key.namespace).collect::<BTreeSet<_>>().len();
+        counts.namespaces = pending.iter().map(|key| &key.namespace).collect_set().len();
         if rule.spec.taint.effect == DRY_RUN {
             let used = claims.iter().flat_map(|claim| allocated(claim));
             counts.allocated_devices =

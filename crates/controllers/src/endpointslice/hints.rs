@@ -10,6 +10,7 @@ use std::sync::Arc;
 use api::core::v1::Service;
 use api::discovery::v1::{Endpoint, EndpointHints, EndpointSlice, ForNode, ForZone};
 use client::{EventType, Key};
+use ordered::CollectOrdered;
 
 /// The fraction by which an endpoint's load may exceed its fair share.
 const OVERLOAD: f64 = 0.2;
@@ -192,7 +193,7 @@ fn allocate(
         let desired = (share * endpoints as f64).max(least as f64);
         (zone.clone(), Allocation { most: least + spare, desired })
     };
-    Ok(shares.iter().map(allocation).collect())
+    Ok(shares.iter().map(allocation).collect_map())
 }
 
 /// Allocates each zone its share of the endpoints: its own first, then some from zones with a surplus. Slices
@@ -262,8 +263,8 @@ fn exchange(
     let surplus = |(zone, allocation): (&String, &Allocation)| {
         (zone.clone(), given.get(zone).copied().unwrap_or_default() as f64 - allocation.desired)
     };
-    let mut over: BTreeMap<String, f64> = allocations.iter().map(surplus).collect();
-    let mut under: BTreeMap<String, f64> = over.iter().map(|(zone, n)| (zone.clone(), -n)).collect();
+    let mut over: BTreeMap<String, f64> = allocations.iter().map(surplus).collect_map();
+    let mut under: BTreeMap<String, f64> = over.iter().map(|(zone, n)| (zone.clone(), -n)).collect_map();
     let (mut giving, mut receiving): (BTreeMap<String, usize>, BTreeMap<String, usize>) = Default::default();
     loop {
         let most = |zones: &BTreeMap<String, f64>| {

@@ -8,6 +8,7 @@ use api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSli
 use api::labels::HEADLESS;
 use api::meta::v1::ObjectMeta;
 use jiff::Timestamp;
+use ordered::{CollectOrdered, StableSort};
 
 use super::hints::Slices;
 use crate::cached_pod::Pod;
@@ -191,7 +192,7 @@ impl Group<'_> {
                 endpoints.push(endpoint);
             }
         };
-        changed.sort_by_key(|slice| std::cmp::Reverse(count(slice)));
+        changed.stable_sort_by_key(|slice| std::cmp::Reverse(count(slice)));
         changed.iter_mut().for_each(|slice| fill(slice, &mut desired));
         while !desired.is_empty() {
             let fits = |slice: &Arc<EndpointSlice>| {
@@ -268,14 +269,14 @@ fn families(service: &Service) -> BTreeSet<&'static str> {
         .iter()
         .filter(|f| matches!(f.as_str(), "IPv4" | "IPv6"))
         .map(|f| if f == "IPv6" { "IPv6" } else { "IPv4" })
-        .collect();
+        .collect_set();
     if !families.is_empty() {
         return families;
     }
     match spec.and_then(|spec| spec.cluster_ip.as_deref()).unwrap_or_default() {
-        "" | "None" => BTreeSet::from(["IPv4", "IPv6"]),
-        ip if ip.contains(':') => BTreeSet::from(["IPv6"]),
-        _ => BTreeSet::from(["IPv4"]),
+        "" | "None" => ordered::btree_set(["IPv4", "IPv6"]),
+        ip if ip.contains(':') => ordered::btree_set(["IPv6"]),
+        _ => ordered::btree_set(["IPv4"]),
     }
 }
 

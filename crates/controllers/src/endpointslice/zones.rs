@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use api::core::v1::Node;
 use apimachinery::quantity::Quantity;
 use client::Event;
+use ordered::CollectOrdered;
 
 use crate::context::name;
 use crate::nodes::{is_ready, zone};
@@ -71,6 +72,6 @@ impl ZoneCapacity {
         let total: i128 = self.millicores.values().sum();
         let share = |(zone, cpu): (&String, &i128)| (zone.clone(), *cpu as f64 / total as f64);
         (self.incomplete == 0 && self.millicores.len() > 1)
-            .then(|| self.millicores.iter().map(share).collect())
+            .then(|| self.millicores.iter().map(share).collect_map())
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{ApiResource, DiscoveryResult, Event, Gvr};
+use ordered::CollectOrdered;
 use tokio::time::Instant;
 
 use super::graph::Object;
@@ -78,7 +79,7 @@ impl FollowedResources {
     /// Assumes that the plan is carried out.
     pub(super) fn plan(&mut self, discovery: &DiscoveryResult, now: Instant) -> InformerPlan {
         let served: BTreeSet<&Gvr> =
-            discovery.resources.iter().filter(|r| is_followed(r)).map(|r| &r.gvr).collect();
+            discovery.resources.iter().filter(|r| is_followed(r)).map(|r| &r.gvr).collect_set();
         let is_obsolete = |gvr: &Arc<Gvr>, state: &mut ResourceState| {
             let since = if let ResourceState::Interrupted(since) = *state { Some(since) } else { None };
             let is_unclear = discovery.failed.contains_key(&gvr.group_version().to_string());
@@ -92,11 +93,12 @@ impl FollowedResources {
         let stop = self.informers.extract_if(.., is_obsolete).map(|(gvr, _)| gvr).collect();
         // A resource that is watched in a version whose discovery currently fails gets no second informer.
         // Stopping that informer would remove the objects from the graph.
-        let watched: BTreeSet<_> = self.informers.keys().map(|gvr| (&*gvr.resource, &*gvr.group)).collect();
+        let watched: BTreeSet<_> =
+            self.informers.keys().map(|gvr| (&*gvr.resource, &*gvr.group)).collect_set();
         let new = served.iter().filter(|gvr| !watched.contains(&(&*gvr.resource, &*gvr.group)));
         let start: Vec<Arc<Gvr>> = new.map(|gvr| Arc::new((*gvr).clone())).collect();
         // Upstream's discovery lags behind its CRDs, and so can that of another server.
-        let names: BTreeSet<_> = served.iter().map(|gvr| (&*gvr.resource, &*gvr.group)).collect();
+        let names: BTreeSet<_> = served.iter().map(|gvr| (&*gvr.resource, &*gvr.group)).collect_set();
         let is_settled =
             self.crds.iter().all(|crd| crd.split_once('.').is_some_and(|name| names.contains(&name)))
                 && self.informers.values().all(|state| *state == ResourceState::Served);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use api::meta::v1::{ObjectMeta, OwnerReference};
 use client::{Event, Gvr, Kind};
+use ordered::{CollectOrdered, StableSort};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -234,10 +235,10 @@ impl Graph {
         }
         let owners_before = before.as_ref().map(|before| &*before.owners).unwrap_or_default();
         // An object may have tens of thousands of owner references.
-        let had: BTreeSet<&str> = owners_before.iter().map(|o| &*o.uid).collect();
-        let has: BTreeSet<&str> = object.owners.iter().map(|o| &*o.uid).collect();
+        let had: BTreeSet<&str> = owners_before.iter().map(|o| &*o.uid).collect_set();
+        let has: BTreeSet<&str> = object.owners.iter().map(|o| &*o.uid).collect_set();
         let blocking = object.owners.iter().filter(|o| o.block_owner_deletion == Some(true));
-        let blocks: BTreeSet<&str> = blocking.map(|o| &*o.uid).collect();
+        let blocks: BTreeSet<&str> = blocking.map(|o| &*o.uid).collect_set();
         for owner in owners_before {
             if !has.contains(&*owner.uid) {
                 self.unlink(&owner.uid, uid);
@@ -304,7 +305,7 @@ impl Graph {
     pub(super) fn of(&self, gvr: &Arc<Gvr>) -> Vec<Arc<str>> {
         let own = self.nodes.iter().filter(|(_, node)| Arc::ptr_eq(&node.gvr, gvr));
         let mut uids: Vec<_> = own.map(|(uid, _)| uid.clone()).collect();
-        uids.sort_unstable();
+        uids.stable_sort();
         uids
     }
 

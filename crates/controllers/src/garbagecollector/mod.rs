@@ -7,7 +7,8 @@ mod followed_resources;
 mod graph;
 mod owner_lookups;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::hash::Hash;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -62,8 +63,8 @@ pub(crate) fn start(context: &Context) {
         followed: Mutex::default(),
         kinds_changed: Notify::new(),
         waiting_for_kind: Mutex::default(),
-        absent: Mutex::new(OwnerCache(BTreeSet::new())),
-        collected: Mutex::new(OwnerCache(BTreeSet::new())),
+        absent: Mutex::new(OwnerCache(HashSet::new())),
+        collected: Mutex::new(OwnerCache(HashSet::new())),
         questions: OwnerLookups::default(),
     });
     // The kinds that change most often, and that other controllers watch anyway.
@@ -120,9 +121,9 @@ struct Controller {
 type OwnerKey = (Gvr, String, String, String);
 
 /// A set that is emptied when it is full.
-struct OwnerCache<T>(BTreeSet<T>);
+struct OwnerCache<T>(HashSet<T>);
 
-impl<T: Ord> OwnerCache<T> {
+impl<T: Eq + Hash> OwnerCache<T> {
     fn insert(&mut self, owner: T) {
         if self.0.len() >= OWNER_CACHE_SIZE {
             self.0.clear();
@@ -192,7 +193,7 @@ impl Controller {
         };
         let InformerPlan { stop, start, is_settled } = lock(&self.followed).plan(&discovery, Instant::now());
         self.learn_kinds(discovery);
-        let mut replaced = BTreeMap::new();
+        let mut replaced = HashMap::new();
         for gvr in stop {
             informers.forget(&gvr);
             match start.iter().find(|other| is_same(other, &gvr)).cloned() {

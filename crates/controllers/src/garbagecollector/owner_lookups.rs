@@ -1,7 +1,7 @@
 //! Tracks in-flight owner lookups. An owner behind an unresponsive conversion webhook should block one
 //! worker, not one per dependent.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ const LATENCY_FACTOR: u32 = 4;
 #[derive(Default)]
 pub(super) struct OwnerLookups {
     /// The start time of each lookup, and a token that signals its end.
-    open: Mutex<BTreeMap<OwnerKey, (Instant, CancellationToken)>>,
+    open: Mutex<HashMap<OwnerKey, (Instant, CancellationToken)>>,
 }
 
 /// A lookup, which is in flight until this is dropped.

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api::batch::v1::{JobCondition, JobStatus};
+use ordered::{CollectOrdered, StableSort};
 
 use jiff::Timestamp;
 
@@ -148,7 +149,7 @@ impl Count {
         let mut pods: Vec<&Arc<Pod>> =
             seen.pods.iter().filter(|pod| self.tracked.contains(uid(&***pod))).collect();
         if plan.indexes.is_some() {
-            pods.sort_by_key(|pod| index(&pod.metadata));
+            pods.stable_sort_by_key(|pod| index(&pod.metadata));
         }
         let deleted = seen.job.metadata.deletion_timestamp.is_some();
         // Pods that are stopped because the Job has failed count as failed too.
@@ -156,7 +157,7 @@ impl Count {
         let uncounted = self.status.uncounted_terminated_pods.get_or_insert_default();
         let mut succeeded = uncounted.succeeded.take().unwrap_or_default();
         let mut failed = uncounted.failed.take().unwrap_or_default();
-        let known = |uids: &[String]| uids.iter().cloned().collect::<BTreeSet<String>>();
+        let known = |uids: &[String]| uids.iter().cloned().collect_set();
         let (known_succeeded, known_failed) = (known(&succeeded), known(&failed));
         let (mut indexes, mut all) = (0, true);
         for pod in pods {

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use ordered::StableSort;
+
 /// Disjoint intervals in order, both ends included, with a gap between any two.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Indexes(Vec<(i32, i32)>);
@@ -32,7 +34,7 @@ impl Indexes {
 
     pub(crate) fn union(&self, other: &Indexes) -> Indexes {
         let mut all: Vec<(i32, i32)> = self.0.iter().chain(&other.0).copied().collect();
-        all.sort_unstable();
+        all.stable_sort();
         let mut merged: Vec<(i32, i32)> = Vec::with_capacity(all.len());
         for (first, last) in all {
             match merged.last_mut() {

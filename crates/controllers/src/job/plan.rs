@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::batch::v1::{JobCondition, JobStatus};
+use ordered::CollectOrdered;
 
 use jiff::{SignedDuration, Timestamp};
 
@@ -280,7 +281,7 @@ fn by_index(seen: &SyncInput<'_>, completions: i32, active: &[Arc<Pod>]) -> Inde
     };
     let failed: Indexes = tracked().filter(gone).filter_map(|pod| index_below(pod, completions)).collect();
     let failed = read(&status.failed_indexes).union(&failed);
-    let active: BTreeSet<i32> = active.iter().filter_map(|pod| index(&pod.metadata)).collect();
+    let active: BTreeSet<i32> = active.iter().filter_map(|pod| index(&pod.metadata)).collect_set();
     let mut last_failed: BTreeMap<i32, Arc<Pod>> = BTreeMap::new();
     let uid = |pod: &Pod| pod.metadata.uid.clone().unwrap_or_default();
     for pod in tracked().filter(|pod| !seen.released.contains(&uid(pod)) && has_failed(spec, pod)) {

@@ -1,6 +1,6 @@
 //! In-memory state of each Job between syncs. Losing it in a restart costs at most a delay.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::{Mutex, MutexGuard};
 
 use client::Key;
@@ -16,7 +16,7 @@ pub(crate) struct JobState {
 
 /// The state of all Jobs.
 #[derive(Default)]
-pub(crate) struct JobStates(Mutex<BTreeMap<Key, JobState>>);
+pub(crate) struct JobStates(Mutex<HashMap<Key, JobState>>);
 
 impl JobStates {
     pub(crate) fn of(&self, key: &Key) -> JobState {
@@ -43,7 +43,7 @@ impl JobStates {
         self.lock().remove(key);
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, JobState>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<Key, JobState>> {
         self.0.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 }

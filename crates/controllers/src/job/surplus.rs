@@ -3,6 +3,8 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
+use ordered::StableSort;
+
 use super::facts;
 use crate::cached_pod::Pod;
 use crate::pods;
@@ -12,7 +14,7 @@ use crate::workloads::JobSpec;
 /// out-of-range index.
 pub(crate) fn surplus(spec: &JobSpec, active: &[Arc<Pod>], number: usize) -> Vec<Arc<Pod>> {
     let mut left = active.to_vec();
-    left.sort_by(|a, b| by_progress(a, b));
+    left.stable_sort_by(|a, b| by_progress(a, b));
     let mut chosen = Vec::new();
     if let Some(completions) = facts::indexed(spec) {
         let mut kept = std::collections::BTreeSet::new();

@@ -3,7 +3,7 @@
 
 mod pool;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ pub(crate) fn start(context: &Context) {
         nodes: nodes.store().clone(),
         state: Mutex::new(State {
             pools,
-            given: BTreeMap::new(),
+            given: HashMap::new(),
             waiting: BTreeSet::new(),
             queue: queue.clone(),
         }),
@@ -124,7 +124,7 @@ struct Controller {
 struct State {
     pools: Pools,
     /// CIDRs allocated to nodes whose cached object may not show them yet.
-    given: BTreeMap<String, Vec<String>>,
+    given: HashMap<String, Vec<String>>,
     /// The nodes that found no free CIDR. They are queued one by one when one is released.
     waiting: BTreeSet<Key>,
     queue: WorkQueue<Key>,

@@ -1,6 +1,6 @@
 //! Allocates equally sized subnets from the cluster CIDRs (upstream's `CidrSet`).
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// The most bits that number a pool's subnets. Upstream has the same limit for IPv6, and none for IPv4.
@@ -22,7 +22,7 @@ struct Pool {
     width: u32,
     prefix: u32,
     part: u32,
-    taken: BTreeSet<u64>,
+    taken: HashSet<u64>,
     /// Where the next search starts, so that a released subnet is not reused at once.
     next: u64,
     figures: PoolStats,
@@ -114,7 +114,7 @@ impl Pool {
         let host = width - prefix;
         let base = if host == 128 { 0 } else { number >> host << host };
         let figures = PoolStats { range: range.to_owned(), ..PoolStats::default() };
-        Ok(Pool { base, width, prefix, part, taken: BTreeSet::new(), next: 0, figures })
+        Ok(Pool { base, width, prefix, part, taken: HashSet::new(), next: 0, figures })
     }
 
     fn parts(&self) -> u64 {

@@ -6,6 +6,7 @@ use api::coordination::v1::Lease;
 use api::core::v1::{Node, NodeCondition, NodeStatus, Taint};
 use api::meta::v1::Time;
 use jiff::{SignedDuration, Timestamp};
+use ordered::CollectOrdered;
 
 pub(super) const NOT_READY: &str = "node.kubernetes.io/not-ready";
 pub(super) const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
@@ -249,7 +250,10 @@ pub(super) fn labels(node: &Node) -> BTreeMap<&'static str, String> {
         [("kubernetes.io/os", "beta.kubernetes.io/os"), ("kubernetes.io/arch", "beta.kubernetes.io/arch")];
     let Some(labels) = &node.metadata.labels else { return BTreeMap::new() };
     let desired = NAMES.into_iter().filter_map(|(now, before)| Some((before, labels.get(now)?)));
-    desired.filter(|(key, value)| labels.get(*key) != Some(value)).map(|(key, v)| (key, v.clone())).collect()
+    desired
+        .filter(|(key, value)| labels.get(*key) != Some(value))
+        .map(|(key, v)| (key, v.clone()))
+        .collect_map()
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use apimachinery::quantity::Quantity;
 use apimachinery::time::parse_duration;
 use client::{Client, List};
 use jiff::{SignedDuration, Timestamp};
+use ordered::CollectOrdered;
 use serde::Deserialize;
 
 use super::replicas::{Sample, Samples};
@@ -111,7 +112,7 @@ pub(super) async fn measure(
                 false => Ok(values),
             })
             .map_err(|error| format!("unable to get metric {metric}: {error}"))?;
-        return Ok(Measurement::Pods(values.into_iter().map(CustomValue::sample).collect()));
+        return Ok(Measurement::Pods(values.into_iter().map(CustomValue::sample).collect_map()));
     }
     if let Some(object) = &spec.object {
         let (metric, about) = (&object.metric.name, &object.described_object);
@@ -159,7 +160,7 @@ async fn of_resource(
     let why = match result {
         Ok(list) if !list.items.is_empty() => {
             let samples = list.items.into_iter().filter_map(|pod| pod.sample(resource, container));
-            return Ok(Measurement::Pods(samples.collect()));
+            return Ok(Measurement::Pods(samples.collect_map()));
         }
         Ok(_) => "no metrics returned from resource metrics API".to_owned(),
         Err(error) => format!("unable to fetch metrics from resource metrics API: {}", error.chain()),

@@ -20,6 +20,7 @@ use api::autoscaling::v1::Scale;
 use api::autoscaling::v2::{
     HPAScalingRules, HorizontalPodAutoscaler, HorizontalPodAutoscalerStatus, MetricStatus,
 };
+use ordered::CollectOrdered;
 
 use apimachinery::labels::Selector;
 use apimachinery::quantity::Quantity;
@@ -365,7 +366,7 @@ impl Controller {
             .range(Key::new(&key.namespace, "")..)
             .take_while(|(other, _)| other.namespace == key.namespace);
         let same = near.filter(|(_, known)| selects(known));
-        let same: BTreeSet<String> = same.map(|(other, _)| other.to_string()).collect();
+        let same: BTreeSet<String> = same.map(|(other, _)| other.to_string()).collect_set();
         if same.len() > 1 {
             let two = same.into_iter().take(2).collect::<Vec<_>>().join(" ");
             let why = format!("pods by selector {text} are controlled by more than one HPA (e.g. [{two}])");

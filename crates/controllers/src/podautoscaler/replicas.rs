@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
 use kinds::pod::resources::{is_pod_level, is_sidecar, parsed, requests};
+use ordered::CollectOrdered;
 
 use crate::cached_pod::Pod;
 use crate::context::name;
@@ -148,7 +149,7 @@ impl Target<'_> {
         let groups = self.group(samples, resource);
         let left_out = |pod: &str| groups.ignored.contains(pod) || groups.unready.contains(pod);
         let values = samples.iter().filter(|(pod, _)| !left_out(pod));
-        let values: BTreeMap<_, _> = values.map(|(pod, sample)| (pod.clone(), sample.value)).collect();
+        let values: BTreeMap<_, _> = values.map(|(pod, sample)| (pod.clone(), sample.value)).collect_map();
         match values.is_empty() {
             true => Err("did not receive metrics for targeted pods (pods might be unready)".into()),
             false => Ok((groups, values)),
@@ -229,7 +230,7 @@ impl Target<'_> {
         self.pods
             .iter()
             .map(|pod| Ok((name(&**pod).to_owned(), request(pod, resource, container)?)))
-            .collect()
+            .try_collect_map()
     }
 }
 

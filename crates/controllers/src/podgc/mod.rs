@@ -10,6 +10,7 @@ use std::time::Duration;
 use api::core::v1::Node;
 use api::meta::v1::DeleteOptions;
 use client::{Client, Event, Store, key_of, with_grace, with_uid};
+use ordered::{CollectOrdered, StableSort};
 use tokio::time::Instant;
 
 use crate::cached_pod::Pod;
@@ -117,11 +118,12 @@ impl Controller {
         loop {
             let gone = self.gone_nodes().await;
             let out_of_service = self.nodes.by_index(COLLECTABLE, COLLECTABLE);
-            let out_of_service: BTreeSet<&str> = out_of_service.iter().map(|node| name(&**node)).collect();
+            let out_of_service: BTreeSet<&str> =
+                out_of_service.iter().map(|node| name(&**node)).collect_set();
             let lost = gone.iter().cloned().chain(out_of_service.iter().map(|node| (*node).to_owned()));
             let mut all = self.pods.by_index_any(pods::BY_NODE, lost);
             all.extend(self.pods.by_index(COLLECTABLE, COLLECTABLE));
-            all.sort_by_cached_key(|pod| key_of(&**pod));
+            all.stable_sort_by_cached_key(|pod| key_of(&**pod));
             all.dedup_by(|one, other| uid(&**one) == uid(&**other));
             let plan = plan(&all, &out_of_service, &gone, self.context.config.terminated_pod_gc_threshold);
             for (pod, reason) in plan {
@@ -197,16 +199,16 @@ fn plan(
         return plan;
     }
     let mut surplus = replaced::surplus(all);
-    let replaced: BTreeSet<_> = surplus.iter().map(|pod| Arc::as_ptr(pod)).collect();
+    let replaced: BTreeSet<_> = surplus.iter().map(|pod| Arc::as_ptr(pod)).collect_set();
     ended.retain(|pod| !replaced.contains(&Arc::as_ptr(pod)));
     if ended.len() > limit {
-        ended.sort_by_key(|pod| {
+        ended.stable_sort_by_key(|pod| {
             let evicted = pod.status.as_ref().and_then(|s| s.reason.as_deref()) == Some("Evicted");
             (!evicted, pod.metadata.creation_timestamp.as_ref().map(|time| time.0), name(&***pod).to_owned())
         });
         surplus.extend(&ended[..ended.len() - limit]);
     }
-    let taken: BTreeSet<_> = plan.iter().map(|(pod, _)| Arc::as_ptr(pod)).collect();
+    let taken: BTreeSet<_> = plan.iter().map(|(pod, _)| Arc::as_ptr(pod)).collect_set();
     surplus.retain(|pod| !taken.contains(&Arc::as_ptr(pod)));
     plan.extend(surplus.into_iter().map(|pod| (pod.clone(), Reason::Surplus)));
     plan

@@ -2,8 +2,10 @@
 //! 12,500 terminated pods, which is more than a small machine can hold. Pure.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::Arc;
+
+use ordered::StableSort;
 
 use crate::cached_pod::{Container, Pod};
 use crate::context::{name, namespace};
@@ -16,10 +18,10 @@ const MAX_IN_CLUSTER: usize = 1000;
 /// The replaced pods beyond the limits.
 pub(super) fn surplus(all: &[Arc<Pod>]) -> Vec<&Arc<Pod>> {
     let mut replaced: Vec<_> = all.iter().filter_map(|pod| Some((pod, group(pod)?))).collect();
-    replaced.sort_by_key(|&(pod, _)| {
+    replaced.stable_sort_by_key(|&(pod, _)| {
         (Reverse(pod.metadata.creation_timestamp.as_ref().map(|time| time.0)), name(&**pod))
     });
-    let (mut kept, mut total) = (BTreeMap::new(), 0);
+    let (mut kept, mut total) = (HashMap::new(), 0);
     replaced.retain(|(_, group)| {
         let of_owner: &mut usize = kept.entry(*group).or_default();
         let is_kept = *of_owner < MAX_PER_OWNER && total < MAX_IN_CLUSTER;

@@ -10,7 +10,7 @@
 
 mod pace;
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use apimachinery::clock::Clock;
@@ -39,7 +39,7 @@ type SlotKey = (String, Option<i64>, String);
 
 /// Only slots with recent failures have an entry.
 struct Slots {
-    paces: BTreeMap<SlotKey, Pace>,
+    paces: HashMap<SlotKey, Pace>,
     next_sweep: Instant,
 }
 
@@ -50,7 +50,7 @@ impl ReplacementBackoff {
             clock: context.clock.clone(),
             recorder: recorder.clone(),
             queue: queue.clone(),
-            slots: Mutex::new(Slots { paces: BTreeMap::new(), next_sweep: Instant::now() }),
+            slots: Mutex::new(Slots { paces: HashMap::new(), next_sweep: Instant::now() }),
         }
     }
 

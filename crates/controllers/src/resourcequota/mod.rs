@@ -14,6 +14,7 @@ use client::{
     WorkQueue, key_of,
 };
 use kinds::quota::{Object, charge_extended, is_ignored, recount};
+use ordered::CollectOrdered;
 use tree::Value;
 
 use crate::cached_pod::Pod;
@@ -202,10 +203,10 @@ impl Controller {
             served.values().filter(limits).cloned().collect()
         };
         let named: BTreeSet<&str> =
-            quota["spec"]["hard"].as_object().into_iter().flatten().map(|(n, _)| &**n).collect();
+            quota["spec"]["hard"].as_object().into_iter().flatten().map(|(n, _)| &**n).collect_set();
         let found = find(&self.served());
         let known: BTreeSet<&str> =
-            found.iter().flat_map(|r| recount::limits(quota, &r.gvr.group, &r.gvr.resource)).collect();
+            found.iter().flat_map(|r| recount::limits(quota, &r.gvr.group, &r.gvr.resource)).collect_set();
         if known == named {
             return Ok(found);
         }
@@ -221,7 +222,7 @@ impl Controller {
             })
             .filter(|r| !is_ignored(&r.gvr.group, &r.gvr.resource))
             .map(|r| ((r.gvr.group.to_string(), r.gvr.resource.to_string()), r))
-            .collect();
+            .collect_map();
         Ok(find(&served))
     }
 

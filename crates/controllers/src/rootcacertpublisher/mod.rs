@@ -1,7 +1,6 @@
 //! The root CA publisher. It writes the CA bundle for the API server into every namespace, as the ConfigMap
 //! `kube-root-ca.crt`.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::core::v1::{ConfigMap, Namespace};
@@ -80,7 +79,7 @@ struct Controller {
 
 /// The ConfigMap to write, or `None` if `current` is up to date.
 fn plan(space: &str, root_ca: &str, current: Option<&ConfigMap>) -> Option<ConfigMap> {
-    let data = BTreeMap::from([("ca.crt".to_owned(), root_ca.to_owned())]);
+    let data = ordered::btree_map([("ca.crt".to_owned(), root_ca.to_owned())]);
     let mut updated = current.cloned().unwrap_or_else(|| ConfigMap {
         metadata: ObjectMeta {
             name: Some(NAME.into()),

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::apps::v1::StatefulSet;
 use api::core::v1::{self, PersistentVolumeClaimVolumeSource, Volume};
 use client::{Key, Kind};
+use ordered::CollectOrdered;
 
 use crate::cached_pod::HasLabels;
 use crate::context::{name, namespace};
@@ -88,7 +89,7 @@ fn mount(set: &StatefulSet, pod: &mut v1::Pod, ordinal: i32) {
     let spec = pod.spec.get_or_insert_default();
     // Modify in place, because a volume takes kilobytes.
     let mut volumes = spec.volumes.take().unwrap_or_default();
-    let claimed: BTreeSet<&str> = templates().map(name).collect();
+    let claimed: BTreeSet<&str> = templates().map(name).collect_set();
     volumes.retain(|own| !claimed.contains(own.name.as_str()));
     let own = volumes.len();
     volumes.extend(templates().map(|template| volume(name(template))));
@@ -126,7 +127,7 @@ pub(super) fn has_storage<'a>(
     volumes: impl Iterator<Item = Source<'a>>,
     ordinal: i32,
 ) -> bool {
-    let volumes: BTreeMap<_, _> = volumes.collect();
+    let volumes: BTreeMap<_, _> = volumes.collect_map();
     let mut templates = set.spec.volume_claim_templates.iter().flatten();
     templates.all(|template| {
         let claim = volumes.get(name(template)).copied().flatten();

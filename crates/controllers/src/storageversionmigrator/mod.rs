@@ -8,7 +8,7 @@ mod crd;
 mod plan;
 mod rewrite;
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -60,12 +60,12 @@ struct Controller {
     migrations: Store<Migration>,
     written: WriteTracker,
     /// Of the running migrations, by resource.
-    cursors: Mutex<BTreeMap<String, Cursor>>,
+    cursors: Mutex<HashMap<String, Cursor>>,
     queue: WorkQueue<String>,
 }
 
 impl Controller {
-    fn cursors(&self) -> MutexGuard<'_, BTreeMap<String, Cursor>> {
+    fn cursors(&self) -> MutexGuard<'_, HashMap<String, Cursor>> {
         self.cursors.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -1,6 +1,6 @@
 //! The PVC protection controller, which keeps a claim while a pod uses it.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use api::core::v1::PersistentVolumeClaim;
@@ -111,7 +111,7 @@ impl Controller {
         let doing = || format!("listing the pods of namespace {namespace} that use claims");
         let pods = self.client.list::<Pod>(namespace, &ListParams::default()).await.doing(doing)?.items;
         self.pacer.pause(&item, LISTED_OBJECT_WEIGHT * pods.len());
-        let mut users: BTreeMap<Key, Vec<&Pod>> = BTreeMap::new();
+        let mut users: HashMap<Key, Vec<&Pod>> = HashMap::new();
         for pod in &pods {
             claims(pod).for_each(|claim| users.entry(claim).or_default().push(pod));
         }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use api::storage::v1::VolumeAttributesClass;
 use client::{Client, Event, Informer, Key, Kind, Store, WorkQueue, key_of};
+use ordered::CollectOrdered;
 
 use super::protection::{Guard, guard, write};
 use crate::Result;
@@ -65,12 +66,12 @@ fn named_by_claim(claim: &PersistentVolumeClaim) -> BTreeSet<String> {
     let current = status.and_then(|status| status.current_volume_attributes_class_name.clone());
     let target =
         status.and_then(|s| s.modify_volume_status.as_ref()?.target_volume_attributes_class_name.clone());
-    [class_name, current, target].into_iter().flatten().filter(|name| !name.is_empty()).collect()
+    [class_name, current, target].into_iter().flatten().filter(|name| !name.is_empty()).collect_set()
 }
 
 fn named_by_volume(volume: &PersistentVolume) -> BTreeSet<String> {
     let name = volume.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.clone());
-    name.into_iter().filter(|name| !name.is_empty()).collect()
+    name.into_iter().filter(|name| !name.is_empty()).collect_set()
 }
 
 struct Controller {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use instant_acme::CertificateIdentifier;
+use ordered::CollectOrdered;
 use ring::digest::{SHA256, digest};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -43,7 +44,7 @@ impl Certificate {
             authority.map(|key| CertificateIdentifier::new(key.0.into(), certificate.raw_serial().into()));
         Some(Leaf {
             fingerprint: hex::encode(digest(&SHA256, &pem.contents)),
-            hosts: hosts.collect(),
+            hosts: hosts.collect_set(),
             not_before: certificate.validity().not_before.timestamp(),
             not_after: certificate.validity().not_after.timestamp(),
             identifier,

@@ -20,7 +20,7 @@ mod tests;
 mod transport;
 mod worker;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -116,7 +116,7 @@ impl Acme {
     fn spec(&self, secret: &Key) -> Option<CertificateSpec> {
         let requests = lock(&self.requests);
         let users = || requests.values().flatten().filter(|request| request.secret == *secret);
-        let hosts = BTreeSet::from_iter(users().flat_map(|request| request.hosts.iter().cloned()));
+        let hosts = ordered::btree_set(users().flat_map(|request| request.hosts.iter().cloned()));
         let ingresses = Vec::from_iter(users().map(|request| request.ingress.clone()));
         (!hosts.is_empty()).then(|| CertificateSpec { secret: secret.clone(), hosts, ingresses })
     }

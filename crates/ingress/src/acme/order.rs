@@ -168,7 +168,7 @@ async fn account(config: &Config, client: &Client, transport: &Transport) -> Res
         Err(error) if error.is_not_found() => {
             let key = ByteString(crate::new_key()?.serialize_pem().into_bytes());
             let mut secret =
-                Secret { data: Some(BTreeMap::from([("tls.key".into(), key)])), ..Secret::default() };
+                Secret { data: Some(ordered::btree_map([("tls.key".into(), key)])), ..Secret::default() };
             (secret.metadata.namespace, secret.metadata.name) = (Some(namespace.into()), Some(name.into()));
             client.create(&secret).await
         }

@@ -9,6 +9,7 @@ use api::core::v1::Secret;
 use api::meta::v1::{DeleteOptions, Preconditions};
 use apimachinery::clock::Backoff;
 use client::{Client, Key, ListParams, key_of};
+use ordered::StableSort;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
@@ -75,7 +76,7 @@ impl Record {
     /// The time from which fewer than `limit` certificates count.
     pub fn time_with_fewer_than(&self, limit: usize) -> i64 {
         let mut times = self.counted_until.clone();
-        times.sort_unstable();
+        times.stable_sort();
         times.into_iter().nth_back(limit - 1).unwrap_or(0)
     }
 

@@ -1,12 +1,12 @@
 //! Follows the ports of a node that can be bound but get no connection, because they lead to a pod or a Service.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use api::core::v1::Service;
 use apimachinery::clock::Entropy;
 use client::{Client, Event, Informer, Kind as _, ListParams, Store};
+use ordered::CollectOrdered;
 use tasks::Tasks;
 use tokio::sync::Notify;
 
@@ -78,7 +78,7 @@ impl DivertedPorts {
 
 fn index(services: &Store<Service>) {
     services.add_index(BY_PORT, |service| {
-        let ports = BTreeSet::from_iter(of_service(service).into_iter().map(|(_, port)| port));
+        let ports = ordered::btree_set(of_service(service).into_iter().map(|(_, port)| port));
         ports.iter().map(TransportPort::to_string).collect()
     });
 }
@@ -89,7 +89,7 @@ fn of_services(services: &Store<Service>, addresses: &[IpAddr], desired: &[Liste
         None => Some((port, "a Service's nodePort")),
     };
     let found = services.by_index_any(BY_PORT, desired.iter().map(|port| port.transport_port().to_string()));
-    found.iter().flat_map(|service| of_service(service)).filter_map(with_owner).collect()
+    found.iter().flat_map(|service| of_service(service)).filter_map(with_owner).collect_map()
 }
 
 fn of_service(service: &Service) -> ServicePorts {

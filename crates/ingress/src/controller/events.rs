@@ -49,7 +49,7 @@ impl Events {
 
     /// Replaces the warnings about all other kinds.
     pub fn set_for_others(&mut self, warnings: Vec<(ObjectReference, Warning)>) {
-        let new = BTreeMap::from_iter(
+        let new = ordered::btree_map(
             warnings.into_iter().map(|(object, warning)| ((object.uid.clone(), warning), object)),
         );
         for (key, object) in new.iter().filter(|(key, _)| !self.of_others.contains_key(key)) {

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use apimachinery::clock::{Clock, Entropy};
 use client::{Client, Key, Kind as _, Recorder, SharedInformers, reference};
+use ordered::CollectOrdered;
 use tasks::Tasks;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -217,7 +218,7 @@ impl Controller {
             self.observer.start_references(&self.config.node_name).await;
         }
         let config_maps = changes.ingresses.values().flatten().flat_map(|it| translate::config_maps_of(it));
-        self.observer.load_config_maps(config_maps.collect(), &dirty).await;
+        self.observer.load_config_maps(config_maps.collect_set(), &dirty).await;
         let mut affected = self.plan(changes, &dirty, objects.as_ref());
         if !dirty.ingresses.is_empty() {
             self.observer.retain_config_maps(|key| self.planner.uses_config_map(key));
@@ -229,7 +230,7 @@ impl Controller {
             return true;
         }
         affected.extend(self.unreported.keys().cloned());
-        owners = std::mem::take(&mut self.unreported).into_iter().chain(owners).collect();
+        owners = std::mem::take(&mut self.unreported).into_iter().chain(owners).collect_map();
         // A LoadBalancer Service lists a node by its external IP, if it has one.
         let addresses = [self.config.addresses.clone(), self.public_addresses()].concat();
         let desired = self.desired_ports();
@@ -429,7 +430,7 @@ impl Controller {
 
 fn proxy_addresses(config: &Config) -> acme::ProxyAddresses {
     let (nodes, port) = (config.node_addresses.clone(), config.http_port);
-    let own = BTreeSet::from_iter(config.addresses.iter().copied());
+    let own = ordered::btree_set(config.addresses.iter().copied());
     Arc::new(move || own.union(&nodes.borrow().all).map(|address| SocketAddr::new(*address, port)).collect())
 }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ordered::CollectOrdered;
 use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, JoinSet};
 
@@ -64,7 +65,7 @@ impl NameResolver {
             tokio::time::sleep(delay).await;
             let _permit = permits.acquire().await;
             let lookup: Lookup = match tokio::net::lookup_host((name.clone(), 0)).await {
-                Ok(found) => Ok(found.map(|address| address.ip()).collect()),
+                Ok(found) => Ok(found.map(|address| address.ip()).collect_set()),
                 Err(error) => Err(error.to_string()),
             };
             (name, lookup)

@@ -44,7 +44,7 @@ pub fn has_only(ingress: &Ingress, own: &[IpAddr]) -> bool {
 
 /// The reasons for which requests fail, for the status. Events have the details, but outlast their cause.
 pub fn port_errors(warnings: &BTreeSet<Warning>, port: u16) -> Vec<IngressPortStatus> {
-    let reasons = BTreeSet::from_iter(warnings.iter().filter(|it| it.fails_requests()).map(|it| it.reason));
+    let reasons = ordered::btree_set(warnings.iter().filter(|it| it.fails_requests()).map(|it| it.reason));
     let status = |reason| IngressPortStatus {
         error: Some(format!("corten.dev/{reason}")),
         port: port.into(),

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
 
+use ordered::CollectOrdered;
+
 use crate::lock;
 use crate::model::{EncodedChanges, ListenPort, TableUpdate, TransportPort, UpdateSink};
 
@@ -73,7 +75,7 @@ impl Proxy {
         let failures = open_free_ports(desired, [reserved, diverted], &*self.link.open_ports);
         let failures =
             failures.into_iter().map(|(port, cause)| (port.transport_port(), port_failure(port, &cause)));
-        let has_changed = std::mem::replace(&mut self.failures, failures.collect()) != self.failures;
+        let has_changed = std::mem::replace(&mut self.failures, failures.collect_map()) != self.failures;
         if has_changed || is_first {
             let mut of_ingresses = desired.iter().filter(|port| port.has_ingresses);
             (self.link.report)(

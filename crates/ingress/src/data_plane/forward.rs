@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use futures::FutureExt as _;
 use http::header::{self, HeaderMap, HeaderValue};
 use http::request::Parts;
 use http::uri::{Authority, PathAndQuery, Scheme};
@@ -287,13 +288,14 @@ fn client_response(
         let (backend, connection) = (hyper::upgrade::on(&mut response), connection.clone());
         connection.usage().is_tunnel.store(true, Relaxed);
         let slot = slot.take();
-        tokio::spawn(async move {
+        let relay = async move {
             let _slot = slot;
             if let (Ok(client), Ok(backend)) = (client.await, backend.await) {
                 let (client, backend) = (Box::new(TokioIo::new(client)), Box::new(TokioIo::new(backend)));
                 tunnel::run(connection.usage(), client, backend, timeouts).await;
             }
-        });
+        };
+        tokio::spawn(relay.boxed());
     }
     Ok(response.map(|body| Content::Backend { body, _lease: lease }))
 }

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use tokio::time::{Instant, timeout};
 
 use super::{State, pool};
@@ -85,7 +86,7 @@ pub fn healthy<'a>(state: &Arc<State>, endpoints: &[&'a Endpoint]) -> Vec<&'a En
             None => healthy.push(endpoint),
             Some(record) if record.next_probe <= now => {
                 record.next_probe = now + PROBE_INTERVAL;
-                tokio::spawn(probe(state.clone(), endpoint.clone()));
+                tokio::spawn(probe(state.clone(), endpoint.clone()).boxed());
             }
             Some(_) => {}
         }

@@ -65,7 +65,7 @@ impl Metrics {
         };
         let sources = lock(&self.sources).clone();
         let used = sources.into_iter().filter(|(_, counts)| !counts.by_status.is_empty());
-        let sources = BTreeMap::from_iter(used.map(|(key, counts)| (labels(&key), counts)));
+        let sources = ordered::btree_map(used.map(|(key, counts)| (labels(&key), counts)));
         let mut text = String::new();
         let mut family =
             Samples::counter(&mut text, "corten_ingress_requests_total", "Requests that have ended.");

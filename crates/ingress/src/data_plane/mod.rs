@@ -43,6 +43,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use apimachinery::clock::Clock;
+use futures::FutureExt as _;
 use rustls::sign::CertifiedKey;
 use tasks::Tasks;
 use tokio::net::TcpListener;
@@ -262,7 +263,7 @@ impl DataPlane {
     /// Returns when one of the proxy's threads has run a task.
     pub fn ping(&self) -> impl Future<Output = ()> + use<> {
         let _context = self.threads.0.as_ref().map(Runtime::enter);
-        let task = tokio::spawn(async {});
+        let task = tokio::spawn(async {}.boxed());
         async move { drop(task.await) }
     }
 

@@ -10,6 +10,7 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use ordered::StableSort;
 use rustls::pki_types::ServerName;
 use rustls::server::ParsedCertificate;
 use serde::{Deserialize, Serialize};
@@ -78,7 +79,7 @@ impl VirtualHost {
     pub fn new(routes: &[Arc<Route>]) -> VirtualHost {
         let each = routes.iter().flat_map(|route| route.matches.iter().map(|it| (it.clone(), route.clone())));
         let mut routes = Vec::from_iter(each);
-        routes.sort_by_key(|(condition, _)| Reverse(condition.precedence()));
+        routes.stable_sort_by_key(|(condition, _)| Reverse(condition.precedence()));
         VirtualHost { routes, ..VirtualHost::default() }
     }
 }

@@ -121,7 +121,7 @@ impl Planner {
             let found = from(service.clone()).take_while(|(target, _)| target.service == service);
             users.extend(found.flat_map(|(_, users)| users.keys()));
         }
-        for namespace in BTreeSet::from_iter(ingresses.iter().map(|key| &key.namespace)) {
+        for namespace in ordered::btree_set(ingresses.iter().map(|key| &key.namespace)) {
             let found =
                 from(Key::new(namespace, "")).take_while(|(it, _)| it.service.namespace == *namespace);
             users.extend(found.flat_map(|(_, users)| users.keys()));

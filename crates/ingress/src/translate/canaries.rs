@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use client::Key;
+use ordered::StableSort;
 
 use super::annotations::{NGINX, is_protection};
 use super::{Ingress, Planner, Warning};
@@ -23,7 +24,7 @@ impl Planner {
     /// Of two canaries for one route, the older one counts.
     pub(super) fn attach_canaries(&self, name: &str, host: &mut VirtualHost) -> Vec<(Key, Warning)> {
         let mut keys = Vec::from_iter(self.canaries.get(name).into_iter().flat_map(BTreeMap::keys));
-        keys.sort_by_key(|key| self.created(key));
+        keys.stable_sort_by_key(|key| self.created(key));
         let mut warnings = Vec::new();
         for key in keys {
             let Some((ingress, translation)) = self.ingresses.get(key) else { continue };

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use api::core::v1::{self, Service};
 use api::intstr::IntOrString;
 use client::Object as _;
+use ordered::CollectOrdered;
 use ring::digest::{SHA256, digest};
 
 use super::external_names::ExternalNames;
@@ -149,7 +150,7 @@ pub fn resolve(
             let (addresses, problem) = external_names.addresses(name);
             let problem =
                 problem.map(|it| format!("the Service {} is an ExternalName, {it}", service.name()));
-            (addresses.into_iter().map(|address| SocketAddr::new(address, number)).collect(), problem)
+            (addresses.into_iter().map(|address| SocketAddr::new(address, number)).collect_set(), problem)
         }
         (None, Some(port)) => slice_addresses(target, &service, port, references, listeners),
         (None, None) => return invalid(no_such_port(target)),

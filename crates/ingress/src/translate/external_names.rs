@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
+use ordered::CollectOrdered;
 
 use super::endpoints::is_allowed;
 use crate::model::ServicePort;
@@ -54,7 +55,7 @@ impl ExternalNames {
 
     /// Those that must be resolved.
     pub fn names(&self) -> BTreeSet<&str> {
-        self.users.values().map(String::as_str).collect()
+        self.users.values().map(String::as_str).collect_set()
     }
 
     pub fn set_name(&mut self, user: &ServicePort, name: Option<&str>) {
@@ -90,7 +91,7 @@ impl ExternalNames {
     /// Returns whether the names may have changed since the last call.
     pub fn remove_unused(&mut self) -> bool {
         if self.has_other_users {
-            let used = BTreeSet::from_iter(self.users.values());
+            let used = ordered::btree_set(self.users.values());
             self.resolutions.retain(|name, _| used.contains(name));
         }
         std::mem::take(&mut self.has_other_users)

@@ -29,6 +29,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use client::Key;
+use ordered::{CollectOrdered, StableSort};
 
 use crate::model::{ANY_HOST, Port, ServicePort, Source, TableUpdate, VirtualHost, compile_regex};
 use external_names::ExternalNames;
@@ -289,7 +290,7 @@ impl Planner {
     /// The Ingresses that name a host, oldest first. Among those of one second, the key decides.
     pub fn users_by_age(&self, host: &str) -> Vec<Key> {
         let mut users = Vec::from_iter(self.hosts.get(host).into_iter().flat_map(Users::keys).cloned());
-        users.sort_by_cached_key(|key| self.created(key));
+        users.stable_sort_by_cached_key(|key| self.created(key));
         users
     }
 
@@ -405,6 +406,6 @@ impl Planner {
             translation.hosts.values().any(|claim| claim.has_tls && claim.certificates.is_empty());
         let of_default =
             self.default_certificate.iter().filter_map(|it| it.as_ref().err().filter(|_| needs_default));
-        translation.warnings.iter().chain(in_context).chain(of_default).cloned().collect()
+        translation.warnings.iter().chain(in_context).chain(of_default).cloned().collect_set()
     }
 }

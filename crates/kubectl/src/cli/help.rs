@@ -2,6 +2,8 @@
 
 use std::fmt::Write as _;
 
+use ordered::StableSort;
+
 use super::{CommandPath, Flag, FlagKind};
 use crate::tabwriter::{Layout, align};
 
@@ -47,7 +49,7 @@ pub fn global_options(flags: &'static [Flag]) -> String {
 
 fn flag_table(flags: impl Iterator<Item = &'static Flag>) -> String {
     let mut flags: Vec<&Flag> = flags.filter(|flag| !flag.hidden).collect();
-    flags.sort_by_key(|flag| flag.name);
+    flags.stable_sort_by_key(|flag| flag.name);
     flags.dedup_by_key(|flag| flag.name);
     flags.into_iter().map(flag_line).collect()
 }

@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use ordered::StableSort;
 use serde::Serialize;
 
 use crate::cli::{Args, Command, Flag};
@@ -58,7 +59,7 @@ fn run(context: &Context, args: &Args) -> Result<()> {
     };
     let discovery = if args.bool("cached") { context.discovery()? } else { context.fresh_discovery()? };
     let mut resources = selected(&discovery, args);
-    resources.sort_by_key(|resource| (sort_key(resource), &resource.plural));
+    resources.stable_sort_by_key(|resource| (sort_key(resource), &resource.plural));
     match format.as_str() {
         "" | "wide" => print_table(&resources, format == "wide", !args.bool("no-headers")),
         "name" => resources.iter().for_each(|resource| outln!("{}", resource.qualified_plural())),

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use apimachinery::fields;
 use apimachinery::time::timestamp;
 use jiff::Timestamp;
+use ordered::StableSort;
 use tree::Value;
 
 use crate::cli::{Args, Command, Flag};
@@ -76,7 +77,7 @@ fn run(context: &Context, args: &Args) -> Result<()> {
     }
     let mut events = api.list(&resource, namespace, &options)?;
     events.retain(is_selected);
-    events.sort_by_cached_key(last_seen);
+    events.stable_sort_by_cached_key(last_seen);
     match (events.is_empty(), all_namespaces) {
         (true, true) => errln!("No events found."),
         (true, false) => errln!("No events found in {namespace} namespace."),

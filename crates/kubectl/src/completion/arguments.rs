@@ -1,5 +1,7 @@
 //! What each command takes as arguments and as the values of its flags.
 
+use ordered::CollectOrdered;
+
 use super::{Completions, FILE_EXTENSIONS, NO_FILES, NO_SPACE, objects};
 use crate::Context;
 use crate::cli::Args;
@@ -192,9 +194,7 @@ fn copy_source(context: &Context, given: &[String], prefix: &str) -> Completions
             entry.file_name().to_string_lossy().into_owned() + if entry.path().is_dir() { "/" } else { "" }
         };
         let files = std::fs::read_dir(".").into_iter().flatten().flatten().map(name);
-        candidates.extend(
-            Completions::matching(prefix, files.collect::<std::collections::BTreeSet<_>>()).candidates,
-        );
+        candidates.extend(Completions::matching(prefix, files.collect_set()).candidates);
     }
     Completions { candidates, directive: NO_SPACE }
 }

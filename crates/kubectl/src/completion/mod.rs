@@ -8,6 +8,8 @@ mod objects;
 
 use std::collections::BTreeSet;
 
+use ordered::{CollectOrdered, StableSort};
+
 use crate::cli::{self, Args, Command, CommandPath, Flag, FlagKind};
 use crate::settings::paths;
 use crate::{Context, errln, outln, plugins};
@@ -121,7 +123,7 @@ fn complete(
 
 fn subcommands(command: &Command) -> BTreeSet<String> {
     let visible = command.subcommands.iter().filter(|command| !command.hidden);
-    visible.map(|command| format!("{}\t{}", command.name, command.summary)).collect()
+    visible.map(|command| format!("{}\t{}", command.name, command.summary)).collect_set()
 }
 
 /// The flag whose value is being typed, and that value so far. Removes the flag from `words`.
@@ -156,7 +158,7 @@ fn flag_value<'a>(
 fn flag_names(path: &CommandPath, args: &Args) -> Vec<String> {
     let is_own = |name| path.own_flags().any(|flag| flag.name == name);
     let mut flags: Vec<_> = path.all_flags().collect();
-    flags.sort_by_key(|flag| (is_own(flag.name), flag.name));
+    flags.stable_sort_by_key(|flag| (is_own(flag.name), flag.name));
     flags.dedup_by_key(|flag| flag.name);
     flags.retain(|flag| !flag.hidden || flag.name == "help");
     flags.retain(|flag| !args.is_set(flag.name) || matches!(flag.kind, FlagKind::List | FlagKind::Array));

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use ordered::CollectOrdered;
 use tree::Value;
 
 use crate::discovery::Resource;
@@ -18,7 +19,7 @@ pub fn types(context: &Context) -> Vec<String> {
     let Ok(discovery) = context.discovery() else { return Vec::new() };
     let readable =
         discovery.resources.iter().filter(|resource| resource.verbs.iter().any(|verb| verb == "get"));
-    let sorted: BTreeSet<_> = readable.map(|resource| (&resource.group, &resource.plural)).collect();
+    let sorted: BTreeSet<_> = readable.map(|resource| (&resource.group, &resource.plural)).collect_set();
     sorted.into_iter().map(|(group, plural)| with_group(plural, group)).collect()
 }
 

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use futures::future::{join, join_all};
+use ordered::StableSort;
 use tree::Value;
 
 use super::{Discovery, Resource, Subresource};
@@ -130,7 +131,7 @@ fn legacy_group_versions(document: &Value) -> Vec<String> {
     for group in document["groups"].items() {
         let mut versions: Vec<&str> =
             group["versions"].items().iter().map(|version| version["groupVersion"].text()).collect();
-        versions.sort_by_key(|version| *version != group["preferredVersion"]["groupVersion"].text());
+        versions.stable_sort_by_key(|version| *version != group["preferredVersion"]["groupVersion"].text());
         all.extend(versions.into_iter().map(str::to_owned));
     }
     all

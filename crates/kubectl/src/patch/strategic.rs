@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 
 use apimachinery::patch::strategic_merge::go_print;
+use ordered::StableSort;
 use tree::{Map, Value, json};
 
 use super::plan::{FieldPlan, Plan};
@@ -181,7 +182,7 @@ fn identity<'a>(element: &'a Value, key: Option<&str>) -> &'a Value {
 fn sorted_by_identity<'a>(list: &'a [Value], key: Option<&str>) -> Vec<(String, &'a Value)> {
     let mut sorted: Vec<_> =
         list.iter().rev().map(|element| (go_print(identity(element, key)), element)).collect();
-    sorted.sort_by(|a, b| a.0.cmp(&b.0));
+    sorted.stable_sort_by(|a, b| a.0.cmp(&b.0));
     sorted
 }
 
@@ -207,7 +208,7 @@ fn pair_up<'a>(
 
 /// Puts a patch's elements in the order of `order`, and its deletions last.
 fn sort_like(elements: &mut [Value], order: &[Value], key: Option<&str>) {
-    elements.sort_by_cached_key(|element| {
+    elements.stable_sort_by_cached_key(|element| {
         let place = || order.iter().position(|other| identity(other, key) == identity(element, key));
         if element[DIRECTIVE].as_str() == Some("delete") {
             usize::MAX

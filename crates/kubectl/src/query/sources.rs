@@ -9,6 +9,7 @@ use client::{Access, HttpTransport, Transport as _};
 use go_compat::quote;
 use http::{Response, Uri, header};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use ordered::StableSort;
 
 use crate::error::{os_message, path_error};
 use crate::rest::{block_on, causes};
@@ -115,7 +116,7 @@ fn add_paths(name: &str, recursive: bool, sources: &mut Vec<Source>) -> Result<(
 fn add_directory(directory: &Path, recursive: bool, sources: &mut Vec<Source>) -> Result<()> {
     let entries = std::fs::read_dir(directory).and_then(Iterator::collect::<std::io::Result<Vec<_>>>);
     let mut entries = entries.map_err(|error| path_error("open", directory, &error))?;
-    entries.sort_by_key(std::fs::DirEntry::file_name);
+    entries.stable_sort_by_key(std::fs::DirEntry::file_name);
     for entry in entries {
         let path: PathBuf =
             entry.path().components().filter(|part| *part != std::path::Component::CurDir).collect();

@@ -5,6 +5,7 @@ use std::time::Duration;
 use apimachinery::percent;
 use bytes::Bytes;
 use http::Method;
+use ordered::StableSort;
 use tree::Value;
 
 use crate::discovery::Resource;
@@ -113,7 +114,7 @@ impl Request {
     /// The path and the query. Parameters are sorted by name, as Go sorts them.
     pub fn uri(&self) -> String {
         let mut parameters: Vec<_> = self.parameters.iter().collect();
-        parameters.sort_by_key(|(name, _)| *name);
+        parameters.stable_sort_by_key(|(name, _)| *name);
         let mut uri = self.path.clone();
         for (name, value) in parameters {
             let value = percent::encode(value.as_bytes(), const { &percent::all_except(b"-._~") });

@@ -1,5 +1,6 @@
 //! An exec or attach session with a container.
 
+use futures::FutureExt as _;
 use http::Method;
 use streaming::remote_command::client::{self, Failure, Output};
 use streaming::remote_command::{Input, PROTOCOLS, Streams, WEBSOCKET_PROTOCOL};
@@ -68,10 +69,10 @@ impl Session {
         context.block_on(async {
             let task = match upgrade::connect(api, &request, protocols).await? {
                 Connection::WebSocket(server) => {
-                    tokio::spawn(client::over_websocket(server, input_queue, output_queue))
+                    tokio::spawn(client::over_websocket(server, input_queue, output_queue).boxed())
                 }
                 Connection::Spdy(server) => {
-                    tokio::spawn(client::over_spdy(server, streams, input_queue, output_queue))
+                    tokio::spawn(client::over_spdy(server, streams, input_queue, output_queue).boxed())
                 }
             };
             Ok(Session { inputs, outputs, outcome: Outcome(task) })

@@ -3,6 +3,7 @@
 use std::io::{self, stdin, stdout};
 use std::sync::{Mutex, PoisonError};
 
+use futures::FutureExt as _;
 use futures::future::select_all;
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use streaming::remote_command::Input;
@@ -66,11 +67,12 @@ pub async fn report_sizes(inputs: mpsc::Sender<Input>, redraw: bool) -> Option<(
         inputs.send(Input::size(size.ws_col.saturating_add(1), size.ws_row.saturating_add(1))).await.ok()?;
     }
     inputs.send(Input::size(size.ws_col, size.ws_row)).await.ok()?;
-    tokio::spawn(async move {
+    let watch = async move {
         while changes.recv().await.is_some()
             && let Ok(size) = tcgetwinsize(stdout())
             && inputs.send(Input::size(size.ws_col, size.ws_row)).await.is_ok()
         {}
-    });
+    };
+    tokio::spawn(watch.boxed());
     Some(())
 }

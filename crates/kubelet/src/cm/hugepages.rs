@@ -10,6 +10,7 @@ use apimachinery::quantity::{Format, Quantity as Number};
 use cri::v1::HugepageLimit;
 use kinds::pod::resources::{self as sums, Amounts};
 use linux::cgroup::{Cgroups, Version};
+use ordered::CollectOrdered;
 
 use crate::pod::spec;
 
@@ -37,7 +38,7 @@ impl HugePages {
             Some((size, size.saturating_mul(count.trim().parse().ok()?)))
         };
         let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
-        HugePages { pools: entries.filter_map(pool).collect() }
+        HugePages { pools: entries.filter_map(pool).collect_map() }
     }
 
     /// The bytes of all pools, which cannot be used as ordinary memory.
@@ -108,7 +109,7 @@ fn kernel_name(size: i64) -> String {
 
 fn by_size(amounts: &Amounts) -> BytesBySize {
     let size = |name: &str| Some(Number::parse(name.strip_prefix(RESOURCE_PREFIX)?).ok()?.value());
-    amounts.iter().filter_map(|(name, amount)| Some((size(name)?, amount.value()))).collect()
+    amounts.iter().filter_map(|(name, amount)| Some((size(name)?, amount.value()))).collect_map()
 }
 
 fn limits_of(resources: Option<&ResourceRequirements>) -> BytesBySize {
@@ -118,7 +119,7 @@ fn limits_of(resources: Option<&ResourceRequirements>) -> BytesBySize {
 
 /// The page size of a volume. The pod must request pages of that size.
 fn page_size(pod: &Pod, medium: &str) -> Result<i64, String> {
-    let requested: BTreeSet<i64> = by_size(&sums::requests(spec::spec(pod))).into_keys().collect();
+    let requested: BTreeSet<i64> = by_size(&sums::requests(spec::spec(pod))).into_keys().collect_set();
     let size = match medium.strip_prefix(MEDIUM) {
         Some("") if requested.len() > 1 => {
             return Err(format!(

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use api::core::v1::{Container, Pod};
 use api::feature_gates::Gates;
+use ordered::CollectOrdered;
 
 use crate::pod::{resources, spec};
 
@@ -125,7 +126,7 @@ impl MemoryThresholds {
     pub fn unified(&self) -> BTreeMap<String, String> {
         let text = |bytes: i64| if bytes == i64::MAX { UNLIMITED.to_owned() } else { bytes.to_string() };
         let all = [(MIN, Some(self.min)), (LOW, Some(self.low)), (HIGH, self.high)];
-        all.into_iter().filter_map(|(file, bytes)| Some((file.to_owned(), text(bytes?)))).collect()
+        all.into_iter().filter_map(|(file, bytes)| Some((file.to_owned(), text(bytes?)))).collect_map()
     }
 
     /// The files of a cgroup's directory that have another value, with the right one.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use api::core::v1::Node;
 use api::storage::v1::{CSIDriverSpec, VolumeAttachment};
 use client::Event;
+use ordered::CollectOrdered;
 
 use super::task::{Failure, Task, failed};
 use super::{Csi, registration};
@@ -45,7 +46,7 @@ impl Csi {
 
 fn attached(node: &Node) -> BTreeSet<&str> {
     let all = node.status.iter().flat_map(|status| status.volumes_attached.iter().flatten());
-    all.map(|volume| volume.name.as_str()).collect()
+    all.map(|volume| volume.name.as_str()).collect_set()
 }
 
 /// Wakes a volume's task when the controller reports its attachment. A node may not watch VolumeAttachments.

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use ordered::CollectOrdered;
 use plugin_api::csi::node_client::NodeClient;
 pub use plugin_api::csi::node_service_capability::rpc::Type as Capability;
 use plugin_api::csi::{NodeGetCapabilitiesRequest, NodeGetInfoRequest, NodeGetInfoResponse};
@@ -90,7 +91,7 @@ impl Driver {
             client.node_get_capabilities(request).await
         };
         let reply = driver.call("NodeGetCapabilities", NodeGetCapabilitiesRequest {}, send).await?;
-        driver.capabilities = reply.capabilities.iter().filter_map(|it| Some(it.rpc?.r#type)).collect();
+        driver.capabilities = reply.capabilities.iter().filter_map(|it| Some(it.rpc?.r#type)).collect_set();
         Ok(driver)
     }
 

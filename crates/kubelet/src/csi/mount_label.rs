@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use api::core::v1::{Pod, SELinuxOptions};
 use linux::selinux::{self, Label};
+use ordered::CollectOrdered;
 
 use super::Request;
 use crate::context::Context;
@@ -53,7 +54,7 @@ fn requested_parts(pod: &Pod, volume_name: &str) -> BTreeSet<LabelParts> {
         };
         Some((part(|it| it.user.clone()), part(|it| it.level.clone())?))
     });
-    parts.collect()
+    parts.collect_set()
 }
 
 /// The role and the type in `seLinuxOptions` are those of processes, so files keep the defaults.

@@ -92,7 +92,7 @@ fn node_patch(node: &Node, driver: &str, info: Option<&NodeInfo>) -> Result<Opti
     if ids == before && labels.is_empty() {
         return Ok(None);
     }
-    let annotations = BTreeMap::from([(NODE_IDS, (!ids.is_empty()).then(|| json!(ids).to_string()))]);
+    let annotations = ordered::btree_map([(NODE_IDS, (!ids.is_empty()).then(|| json!(ids).to_string()))]);
     let version = &node.metadata.resource_version;
     Ok(Some(json!({"metadata": {"resourceVersion": version, "labels": labels, "annotations": annotations}})))
 }

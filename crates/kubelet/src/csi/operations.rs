@@ -8,6 +8,7 @@ use std::time::Duration;
 use api::core::v1::{Pod, Secret, SecretReference};
 use api::meta::v1::Time;
 use api::storage::v1::CSIDriverSpec;
+use ordered::CollectOrdered;
 use plugin_api::csi::{
     NodePublishVolumeRequest, NodeStageVolumeRequest, NodeUnpublishVolumeRequest, NodeUnstageVolumeRequest,
 };
@@ -64,7 +65,7 @@ impl Task {
                 Ok(value) => Ok((key, value)),
                 Err(_) => Err(failed(format!("its key {key} is not UTF-8, which CSI requires"))),
             });
-        entries.collect()
+        entries.try_collect_map()
     }
 
     pub async fn stage(&self, request: &Request) -> Result<(), Failure> {

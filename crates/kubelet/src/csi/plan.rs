@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use ordered::StableSort;
+
 use super::layout::{StagingArea, Target};
 
 /// What the kubelet knows about a staging or target path. Unless it is `Absent`, the driver must undo it.
@@ -161,7 +163,7 @@ pub fn plan(state: &VolumeState) -> Vec<Action> {
         }
     }
     actions.extend(state.staging.keys().filter(|area| !state.is_needed(area)).cloned().map(Action::Unstage));
-    actions.sort();
+    actions.stable_sort();
     actions
 }
 

@@ -19,7 +19,7 @@ pub fn check_name(name: &str) -> Result<(), String> {
 
 /// Adds devices to a container, each once.
 pub fn add<'a>(config: &mut v1::ContainerConfig, names: impl IntoIterator<Item = &'a String>) {
-    let mut known = std::collections::BTreeSet::from_iter(config.cdi_devices.iter().map(|d| d.name.clone()));
+    let mut known = ordered::btree_set(config.cdi_devices.iter().map(|d| d.name.clone()));
     let new = names.into_iter().filter(|name| known.insert((*name).clone()));
     config.cdi_devices.extend(new.map(|name| v1::CdiDevice { name: name.clone() }));
 }

@@ -11,13 +11,15 @@ pub mod device_plugin;
 pub mod dra;
 mod pod_resources;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::hash::Hash;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use api::core::v1::{NodeStatus, Pod};
 use futures::future::join_all;
+use ordered::CollectOrdered;
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
 use tonic::{Response, Status};
 
@@ -97,7 +99,7 @@ impl Devices {
             .iter()
             .filter(|(_, worker)| lasts(&worker.desired.borrow()))
             .map(|(uid, _)| uid.clone())
-            .collect()
+            .collect_set()
     }
 
     /// Releases in the background what the pods hold that `is_orphan` selects. Their containers must be gone.
@@ -162,9 +164,9 @@ async fn call_for_pod<T>(
 
 /// A lock for each key, which exists only while it is in use.
 #[derive(Default)]
-struct KeyedLocks<K>(Mutex<BTreeMap<K, Weak<tokio::sync::Mutex<()>>>>);
+struct KeyedLocks<K>(Mutex<HashMap<K, Weak<tokio::sync::Mutex<()>>>>);
 
-impl<K: Ord + Clone> KeyedLocks<K> {
+impl<K: Eq + Hash + Clone> KeyedLocks<K> {
     async fn lock(&self, key: &K) -> OwnedMutexGuard<()> {
         let mutex = {
             let mut all = lock(&self.0);

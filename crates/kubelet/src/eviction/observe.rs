@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use api::core::v1::{Pod, Volume};
+use ordered::CollectOrdered;
 use tokio::time::Instant;
 
 use super::limits::{self, ContainerStorageUsage, StorageUsage};
@@ -42,7 +43,7 @@ pub fn readings(
 ) -> BTreeMap<Signal, Observation> {
     let signals = plan::rules(&context.config.eviction).into_iter().map(|rule| rule.signal);
     let own = signals.filter(|signal| part.has(*signal));
-    own.filter_map(|signal| Some((signal, reading(context, images, signal)?))).collect()
+    own.filter_map(|signal| Some((signal, reading(context, images, signal)?))).collect_map()
 }
 
 pub fn reading(context: &Context, images: Option<&ImageDisk>, signal: Signal) -> Option<Observation> {
@@ -173,7 +174,7 @@ async fn volumes(
 
 /// The sizes of the writable layers of a pod's containers, by container ID, as last measured by the runtime.
 async fn layers(context: &Context, pod: &Pod) -> BTreeMap<String, Size> {
-    let selector = BTreeMap::from([(labels::POD_UID.to_owned(), spec::uid(pod).to_owned())]);
+    let selector = ordered::btree_map([(labels::POD_UID.to_owned(), spec::uid(pod).to_owned())]);
     let result = context.runtime.client.container_stats_by_labels(selector);
     let Ok(Ok(all)) = tokio::time::timeout(RUNTIME_TIMEOUT, result).await else {
         tracing::warn!(
@@ -187,5 +188,5 @@ async fn layers(context: &Context, pod: &Pod) -> BTreeMap<String, Size> {
         let (bytes, inodes) = (layer.used_bytes?.value, layer.inodes_used.map_or(0, |n| n.value));
         Some((stats.attributes?.id, Size { bytes, inodes }))
     };
-    all.into_iter().filter_map(layer).collect()
+    all.into_iter().filter_map(layer).collect_map()
 }

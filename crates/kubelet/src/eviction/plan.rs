@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use api::core::v1::{Pod, Taint};
 use apimachinery::quantity::{Format, Quantity};
+use ordered::StableSort;
 
 use super::settings::{Eviction, Signal, Threshold};
 use crate::pod::{resources, spec};
@@ -78,7 +79,7 @@ pub fn rules(settings: &Eviction) -> Vec<Rule> {
     for (&signal, &threshold) in &settings.soft {
         out.push(rule(signal, threshold, settings.soft_grace.get(&signal).copied().unwrap_or_default()));
     }
-    out.sort_by_key(|rule| !rule.signal.is_memory());
+    out.stable_sort_by_key(|rule| !rule.signal.is_memory());
     out
 }
 

@@ -136,7 +136,7 @@ pub struct Eviction {
 impl Default for Eviction {
     fn default() -> Eviction {
         Eviction {
-            hard: BTreeMap::from([
+            hard: ordered::btree_map([
                 (Signal::Memory, Threshold::Amount(100 << 20)),
                 (Signal::NodeBytes, Threshold::Share(0.10)),
                 (Signal::NodeInodes, Threshold::Share(0.05)),

@@ -8,6 +8,7 @@ use api::core::v1::Secret;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use cri::v1;
+use ordered::StableSort;
 use sha2::{Digest, Sha256};
 
 use crate::images::origins::Grant;
@@ -64,7 +65,7 @@ fn fitting<S: Copy>(
         }
     }
     // The sort is stable, so secrets with the same address keep their order.
-    found.sort_by(|a, b| b.0.cmp(&a.0));
+    found.stable_sort_by(|a, b| b.0.cmp(&a.0));
     found.into_iter().map(|(_, auth, source)| (auth, source)).collect()
 }
 

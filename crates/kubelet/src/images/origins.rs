@@ -10,6 +10,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use cri::v1::Image;
+use ordered::CollectOrdered;
 use serde::{Deserialize, Serialize};
 
 use super::gc::plan::is_named;
@@ -24,7 +25,7 @@ const MAX_GRANTS: usize = 100;
 fn lines(path: &Path) -> io::Result<BTreeSet<String>> {
     match fs::read_to_string(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeSet::new()),
-        text => Ok(text?.lines().map(str::to_owned).collect()),
+        text => Ok(text?.lines().map(str::to_owned).collect_set()),
     }
 }
 

@@ -5,12 +5,12 @@
 //! name: in `D/volumes`, or through a record in `D/corten.state/volumes` if it was created elsewhere. Only
 //! volumes found that way are ever removed.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use ordered::StableSort;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -182,7 +182,7 @@ impl Locations {
     /// Records the disks of the existing volumes, which an earlier release may have created. Blocks on a share
     /// that does not respond.
     pub fn record_disks(&self) -> io::Result<()> {
-        let mut directories = BTreeSet::from([self.default_directory()]);
+        let mut directories = ordered::btree_set([self.default_directory()]);
         directories
             .extend(self.recorded()?.iter().filter_map(|(volume, _)| Some(volume.parent()?.to_owned())));
         Disks::of(&self.data_dir)?.record_used(directories)
@@ -262,7 +262,7 @@ impl Locations {
                 volumes.push((path, self.is_owner(&record)));
             }
         }
-        volumes.sort();
+        volumes.stable_sort();
         Ok(volumes)
     }
 }

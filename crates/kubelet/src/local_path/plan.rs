@@ -94,7 +94,7 @@ pub fn volume(
     Ok(PersistentVolume {
         metadata: ObjectMeta {
             name: Some(name),
-            annotations: Some([(PROVISIONED_BY.to_owned(), PROVISIONER.to_owned())].into()),
+            annotations: Some(ordered::btree_map([(PROVISIONED_BY.to_owned(), PROVISIONER.to_owned())])),
             finalizers: Some(vec![PROVISIONER_FINALIZER.into()]),
             ..ObjectMeta::default()
         },

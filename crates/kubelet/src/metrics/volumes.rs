@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use api::core::v1::{PersistentVolume, Volume};
 use exposition::Samples;
+use ordered::CollectOrdered;
 use tree::{Value, json};
 
 use crate::volumes::stats::VolumeStats;
@@ -27,7 +28,7 @@ pub fn write(page: &mut String, volumes: &[VolumeStats]) {
         Some(exposition::labels(&[("namespace", &volume.namespace), ("persistentvolumeclaim", claim)]))
     };
     let claims: BTreeMap<_, _> =
-        volumes.iter().filter_map(|volume| Some((labels(volume)?, volume))).collect();
+        volumes.iter().filter_map(|volume| Some((labels(volume)?, volume))).collect_map();
     let health: Measure =
         ("health_status_abnormal", "", "1 if the driver reports the volume as abnormal.", |v| {
             v.is_abnormal.map(u64::from)

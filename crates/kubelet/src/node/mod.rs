@@ -16,6 +16,7 @@ use api::meta::v1::ObjectMeta;
 use apimachinery::clock::Backoff;
 use apimachinery::quantity::Quantity;
 use client::{Patch, TransportError};
+use ordered::CollectOrdered;
 use tasks::Tasks;
 
 use crate::config::{Config, Signal};
@@ -159,7 +160,7 @@ pub async fn run(context: Arc<Context>, port: u16, tasks: Tasks) {
 /// The default labels of every node, and the configured ones.
 fn labels(config: &Config) -> BTreeMap<String, String> {
     let arch = status::architecture();
-    let mut out = BTreeMap::from([
+    let mut out = ordered::btree_map([
         ("kubernetes.io/hostname".to_owned(), config.hostname.clone()),
         ("kubernetes.io/os".to_owned(), "linux".to_owned()),
         ("kubernetes.io/arch".to_owned(), arch.to_owned()),
@@ -198,7 +199,7 @@ pub async fn for_admission(context: &Context, pod: &Pod) -> Result<admission::No
         name: config.node_name.clone(),
         labels: labels(config),
         taints: config.register_with_taints.clone(),
-        allocatable: has.into_iter().map(|(name, count)| (name.to_owned(), count)).collect(),
+        allocatable: has.into_iter().map(|(name, count)| (name.to_owned(), count)).collect_map(),
     })
 }
 
@@ -206,7 +207,7 @@ pub async fn for_admission(context: &Context, pod: &Pod) -> Result<admission::No
 async fn register(context: &Context, status: api::core::v1::NodeStatus) -> Result<bool, String> {
     let config = &context.config;
     let (taints, provided_ip) = (cloud::taints(config), cloud::provided_node_ip(config));
-    let mut annotations = BTreeMap::from([(CONTROLLER_ATTACHES.to_owned(), "true".to_owned())]);
+    let mut annotations = ordered::btree_map([(CONTROLLER_ATTACHES.to_owned(), "true".to_owned())]);
     annotations.extend(provided_ip.clone().map(|ip| (cloud::PROVIDED_NODE_IP.to_owned(), ip)));
     let node = Node {
         metadata: ObjectMeta {
@@ -233,9 +234,9 @@ async fn register(context: &Context, status: api::core::v1::NodeStatus) -> Resul
     let there: Node = there.map_err(|error| if refusal.is_forbidden() { refusal } else { error }.chain())?;
     let have = there.metadata.labels.unwrap_or_default();
     let missing: BTreeMap<_, _> =
-        labels(config).into_iter().filter(|(k, v)| have.get(k) != Some(v)).collect();
+        labels(config).into_iter().filter(|(k, v)| have.get(k) != Some(v)).collect_map();
     let annotated = there.metadata.annotations.unwrap_or_default();
-    let annotations = BTreeMap::from([
+    let annotations = ordered::btree_map([
         (cloud::PROVIDED_NODE_IP, provided_ip),
         (CONTROLLER_ATTACHES, Some("true".to_owned())),
     ]);

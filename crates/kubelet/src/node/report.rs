@@ -7,6 +7,7 @@ use api::resource::Quantity;
 use client::Patch;
 use jiff::{SignedDuration, Timestamp};
 use kinds::core::resources::is_extended;
+use ordered::CollectOrdered;
 use tree::{Value, json};
 
 use super::heartbeat;
@@ -121,7 +122,7 @@ fn extended_changes<'a>(there: &'a NodeStatus, own: &NodeStatus) -> BTreeMap<&'a
         .filter(|name| is_extended(name) && amounts(own, name) == [None, None])
         .map(|name| (name.as_str(), capacity.and_then(|all| all.get(name))))
         .filter(|(name, desired)| allocatable.and_then(|all| all.get(*name)) != *desired)
-        .collect()
+        .collect_map()
 }
 
 /// Builds the patch with the parts of `new` that the API lacks.

@@ -1,13 +1,12 @@
 //! Computes the node status.
 
-use std::collections::BTreeMap;
-
 use api::core::v1::{
     ContainerImage, DaemonEndpoint, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeFeatures,
     NodeRuntimeHandler, NodeRuntimeHandlerFeatures, NodeStatus, NodeSwapStatus, NodeSystemInfo,
 };
 use api::resource::Quantity;
 use jiff::Timestamp;
+use ordered::StableSort;
 
 use crate::context::Context;
 use crate::eviction::Pressure;
@@ -75,7 +74,7 @@ impl Identity {
         }
         if let Ok(mut images) = client.list_images().await {
             // The largest first, as upstream has them.
-            images.sort_by(|a, b| b.size.cmp(&a.size).then_with(|| a.id.cmp(&b.id)));
+            images.stable_sort_by(|a, b| b.size.cmp(&a.size).then_with(|| a.id.cmp(&b.id)));
             images.truncate(context.config.node_status_max_images);
             let image = |i: cri::v1::Image| ContainerImage {
                 names: Some(i.repo_digests.into_iter().chain(i.repo_tags).take(NAMES_PER_IMAGE).collect()),
@@ -87,7 +86,7 @@ impl Identity {
 
     fn set_features(&mut self, mut response: cri::v1::StatusResponse) {
         // The runtime's order may differ between responses.
-        response.runtime_handlers.sort_by(|a, b| a.name.cmp(&b.name));
+        response.runtime_handlers.stable_sort_by(|a, b| a.name.cmp(&b.name));
         let handler = |h: cri::v1::RuntimeHandler| NodeRuntimeHandler {
             name: Some(h.name),
             features: Some(NodeRuntimeHandlerFeatures {
@@ -117,7 +116,7 @@ pub fn status(context: &Context, identity: &Identity, old: &NodeStatus) -> NodeS
     let config = &context.config;
     let machine = &context.machine;
     let ki = |bytes: i64| Quantity(format!("{}Ki", bytes / 1024));
-    let mut capacity = BTreeMap::from([
+    let mut capacity = ordered::btree_map([
         ("cpu".to_owned(), cpu_quantity(machine.milli_cpu)),
         ("memory".to_owned(), ki(machine.memory)),
         ("ephemeral-storage".to_owned(), decimal_quantity(machine.disk)),

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use api::core::v1::{Pod, Taint};
 use kinds::pod::resources::{self as sums, Amounts};
 use kinds::pod::scheduling::{self, Labels};
+use ordered::CollectOrdered;
 
 use super::preemption::{self, Importance};
 use super::resize::{self, ResizeState};
@@ -186,7 +187,7 @@ fn shortage(wants: &Allocation, node: &Node, others: &[&Allocation]) -> Counts {
         let missing = requested.saturating_sub(node.capacity(name)?.saturating_sub(used(name, others)));
         (*requested > 0 && missing > 0).then(|| (name.clone(), missing))
     };
-    wants.requests.iter().filter_map(lacking).collect()
+    wants.requests.iter().filter_map(lacking).collect_map()
 }
 
 fn used(name: &str, others: &[&Allocation]) -> i64 {

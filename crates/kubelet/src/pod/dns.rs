@@ -1,6 +1,6 @@
 //! Computes a pod's DNS configuration (its resolv.conf).
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 use api::core::v1::Pod;
 use cri::v1::DnsConfig;
@@ -41,7 +41,7 @@ pub fn parse(text: &str) -> DnsConfig {
 
 /// Merges options. An existing option keeps its position and takes the new value.
 fn set_options(options: &mut Vec<String>, more: impl Iterator<Item = String>) {
-    let mut places = BTreeMap::new();
+    let mut places = HashMap::new();
     for option in std::mem::take(options).into_iter().chain(more) {
         let name = option.split(':').next().unwrap_or_default().to_owned();
         let place = *places.entry(name).or_insert(options.len());

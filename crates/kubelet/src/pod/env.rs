@@ -206,7 +206,7 @@ pub fn service_variables(services: &Store<Service>, namespace: &str, links: bool
         !matches!(ip, None | Some("" | "None"))
     };
     // The namespace's own `kubernetes` comes later, and wins.
-    let chosen = BTreeMap::from_iter(visible.iter().filter(has_ip).map(|service| (service.name(), service)));
+    let chosen = ordered::btree_map(visible.iter().filter(has_ip).map(|service| (service.name(), service)));
     let mut out = Variables::new();
     for (name, service) in chosen {
         let Some(service) = &service.spec else { continue };

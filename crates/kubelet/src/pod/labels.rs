@@ -49,7 +49,7 @@ pub fn sandbox_annotations(pod: &Pod, owner: &str) -> Map {
 
 /// A container's labels.
 pub fn container_labels(pod: &Pod, container: &Container) -> Map {
-    BTreeMap::from([
+    ordered::btree_map([
         (POD_NAME.into(), spec::name(pod).into()),
         (POD_NAMESPACE.into(), spec::namespace(pod).into()),
         (POD_UID.into(), spec::uid(pod).into()),
@@ -59,7 +59,7 @@ pub fn container_labels(pod: &Pod, container: &Container) -> Map {
 
 /// A container's annotations.
 pub fn container_annotations(pod: &Pod, container: &Container, restart_count: i32) -> Map {
-    let mut map = BTreeMap::from([
+    let mut map = ordered::btree_map([
         (HASH.into(), format!("{:x}", hash(container))),
         (RESTART_COUNT.into(), restart_count.to_string()),
         (MESSAGE_PATH.into(), container.termination_message_path.clone().unwrap_or_default()),

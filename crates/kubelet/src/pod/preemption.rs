@@ -4,6 +4,7 @@
 //! far as BestEffort pods are not. Within a class, the pod that comes closest to the shortage goes first.
 
 use api::core::v1::Pod;
+use ordered::StableSort;
 
 use super::admission::{Allocation, Counts};
 use super::{resources, spec};
@@ -76,7 +77,7 @@ pub fn victims(
         let mut left = without(shortage, chosen.iter().chain(&candidates));
         while !left.is_empty() {
             let size = |pod: &Allocation| (request(pod, "memory"), request(pod, "cpu"));
-            of_class.sort_by(|a, b| {
+            of_class.stable_sort_by(|a, b| {
                 distance(&left, b).total_cmp(&distance(&left, a)).then(size(b).cmp(&size(a)))
             });
             let Some(closest) = of_class.pop() else { break };

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use api::core::v1::{Container, Pod, PodCondition, ResourceRequirements};
 use api::resource::Quantity;
 use kinds::pod::resources as sums;
+use ordered::{CollectOrdered, StableSort};
 use serde::Serialize;
 
 use super::plan::{Kill, KillReason, Plan};
@@ -142,7 +143,7 @@ fn shown_of_pod(pod: &Pod) -> ResourceRequirements {
 
 fn texts(amounts: sums::Amounts) -> Option<BTreeMap<String, Quantity>> {
     (!amounts.is_empty())
-        .then(|| amounts.into_iter().map(|(name, amount)| (name, Quantity(amount.canonical()))).collect())
+        .then(|| amounts.into_iter().map(|(name, amount)| (name, Quantity(amount.canonical()))).collect_map())
 }
 
 /// The total requests allocated to `pod`, which must have its allocated resources in its spec.
@@ -152,7 +153,7 @@ pub fn allocated_to_pod(pod: &Pod) -> Option<BTreeMap<String, Quantity>> {
 
 /// The desired resources, from the spec.
 pub fn desired(pod: &Pod) -> ResourcesByContainer {
-    containers(pod).map(|c| (c.name.clone(), of(c))).chain([(POD.to_owned(), of_pod(pod))]).collect()
+    containers(pod).map(|c| (c.name.clone(), of(c))).chain([(POD.to_owned(), of_pod(pod))]).collect_map()
 }
 
 /// The pod with these resources in place of those in its spec. It is not copied if they are equal.
@@ -184,9 +185,9 @@ impl ResizeState {
         let statuses = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
         let running = statuses.filter(|s| s.state.as_ref().is_some_and(|state| state.running.is_some()));
         let mut actuated: ResourcesByContainer =
-            running.filter_map(|s| Some((s.name.clone(), s.resources.clone()?))).collect();
+            running.filter_map(|s| Some((s.name.clone(), s.resources.clone()?))).collect_map();
         let whole = if actuated.is_empty() { of_pod(pod) } else { shown_of_pod(pod) };
-        let inherited = actuated.keys().map(|name| (name.clone(), whole.clone())).collect();
+        let inherited = actuated.keys().map(|name| (name.clone(), whole.clone())).collect_map();
         actuated.insert(POD.to_owned(), whole);
         let mut allocated = desired(pod);
         allocated.extend(actuated.clone());
@@ -311,7 +312,7 @@ impl ResizeState {
                 plan.resize.push(Update { id, name, shrinks, less_memory: lowered(has[3], wants[3]) });
             }
         }
-        plan.resize.sort_by_key(|update| !update.shrinks);
+        plan.resize.stable_sort_by_key(|update| !update.shrinks);
     }
 
     /// Assumes that running containers without a record have their allocated resources.

@@ -3,6 +3,7 @@
 //! ordinary plan sees a pod that has not started. A condition shows that the removal is in progress.
 
 use api::core::v1::{Container, ContainerState, ContainerStateTerminated, Pod, PodCondition, PodStatus};
+use ordered::StableSort;
 
 use super::runtime_state::{Container as RuntimeContainer, PodRuntimeState, State};
 use super::spec;
@@ -41,7 +42,7 @@ pub fn to_remove<'a>(pod: &Pod, observed: &'a PodRuntimeState) -> Vec<&'a Runtim
         let lives = observed.containers.iter().filter(|seen| seen.name == container.name);
         all.extend(lives.map(|seen| (is_cause(container, seen), seen)));
     }
-    all.sort_by_key(|(cause, seen)| (*cause, seen.created_at));
+    all.stable_sort_by_key(|(cause, seen)| (*cause, seen.created_at));
     all.into_iter().map(|(_, seen)| seen).collect()
 }
 

@@ -1,6 +1,7 @@
 //! The state of one pod in the container runtime, like upstream's `kubecontainer.PodStatus`.
 
 use cri::v1;
+use ordered::StableSort;
 
 use super::labels;
 
@@ -95,10 +96,10 @@ impl PodRuntimeState {
     /// Sorts sandboxes, and the containers of each name, newest first. Attempt numbers take precedence over
     /// timestamps, because the clock may have been set back.
     pub fn sort(&mut self) {
-        self.sandboxes.sort_by(|a, b| {
+        self.sandboxes.stable_sort_by(|a, b| {
             (b.attempt, b.created_at).cmp(&(a.attempt, a.created_at)).then_with(|| a.id.cmp(&b.id))
         });
-        self.containers.sort_by(|a, b| {
+        self.containers.stable_sort_by(|a, b| {
             (b.restart_count, b.created_at)
                 .cmp(&(a.restart_count, a.created_at))
                 .then_with(|| a.id.cmp(&b.id))

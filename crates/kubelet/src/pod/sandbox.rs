@@ -2,6 +2,7 @@
 
 use api::core::v1::Pod;
 use cri::v1;
+use ordered::CollectOrdered;
 
 use super::{hosts, labels, security, spec};
 
@@ -65,7 +66,7 @@ pub fn config(pod: &Pod, input: &Input) -> Result<v1::PodSandboxConfig, String> 
                 }),
                 ..v1::LinuxSandboxSecurityContext::default()
             }),
-            sysctls: security::sysctls(pod).into_iter().collect(),
+            sysctls: security::sysctls(pod).into_iter().collect_map(),
             ..v1::LinuxPodSandboxConfig::default()
         }),
     })

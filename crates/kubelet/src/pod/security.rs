@@ -5,6 +5,7 @@ use std::path::Path;
 
 use api::core::v1::{AppArmorProfile, Container, Pod, SELinuxOptions, SeccompProfile, SecurityContext};
 use cri::v1;
+use ordered::CollectOrdered;
 
 use super::spec;
 
@@ -101,7 +102,7 @@ pub fn namespaces(pod: &Pod) -> v1::NamespaceOption {
 /// The pod's sysctls for the runtime. runc accepts only names with dots.
 pub fn sysctls(pod: &Pod) -> BTreeMap<String, String> {
     let all = spec::spec(pod).security_context.iter().flat_map(|c| c.sysctls.iter().flatten());
-    all.map(|s| (s.name.replace('/', "."), s.value.clone())).collect()
+    all.map(|s| (s.name.replace('/', "."), s.value.clone())).collect_map()
 }
 
 /// Whether the pod has `supplementalGroupsPolicy: Strict`, which ignores the groups defined in the image.

@@ -9,6 +9,7 @@ use api::core::v1::{
 };
 use api::meta::v1::Time;
 use jiff::Timestamp;
+use ordered::StableSort;
 
 use super::conditions::{self, OWNED};
 use super::plan::should_start;
@@ -115,7 +116,7 @@ pub fn status(input: &Input) -> PodStatus {
         (!list.is_empty()).then_some(list)
     };
     out.container_statuses = list(&pod_spec.containers, &old.container_statuses, false).map(|mut l| {
-        l.sort_by(|a, b| a.name.cmp(&b.name));
+        l.stable_sort_by(|a, b| a.name.cmp(&b.name));
         l
     });
     out.init_container_statuses = list(spec::init_containers(pod), &old.init_container_statuses, true);

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use api::core::v1::{Pod, PodCondition, PodStatus};
+use ordered::CollectOrdered;
 
 use super::conditions::OWNED;
 use super::spec;
@@ -45,7 +46,7 @@ fn contradicts(status: &PodStatus, reported: &PodStatus) -> bool {
 /// The status of each condition that the kubelet owns.
 fn holding(status: &PodStatus) -> BTreeMap<&str, &str> {
     let own = status.conditions.iter().flatten().filter(|c| OWNED.contains(&c.type_.as_str()));
-    own.map(|c| (c.type_.as_str(), c.status.as_str())).collect()
+    own.map(|c| (c.type_.as_str(), c.status.as_str())).collect_map()
 }
 
 #[cfg(test)]

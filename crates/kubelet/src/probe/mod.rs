@@ -7,7 +7,7 @@ mod counts;
 pub mod run;
 pub mod state;
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
@@ -15,6 +15,7 @@ use std::time::{Duration, SystemTime};
 use api::core::v1::{Container, Pod, PodStatus, Probe};
 use apimachinery::clock::Clock;
 use jiff::Timestamp;
+use ordered::CollectOrdered;
 use tasks::{Finished, Tasks};
 use tokio::sync::Notify;
 use tokio_util::sync::DropGuard;
@@ -71,7 +72,7 @@ pub struct Probes {
     tasks: Tasks,
     root_dir: PathBuf,
     /// The running containers, by their pod's UID.
-    pods: Mutex<BTreeMap<String, Vec<Entry>>>,
+    pods: Mutex<HashMap<String, Vec<Entry>>>,
     pub counts: counts::Counts,
 }
 
@@ -308,7 +309,7 @@ impl Probes {
             startup_failed: r.startup == Some(false),
             started: r.startup == Some(true),
         };
-        pods.get(uid).into_iter().flatten().map(|e| (e.id.clone(), health(*lock(&e.results)))).collect()
+        pods.get(uid).into_iter().flatten().map(|e| (e.id.clone(), health(*lock(&e.results)))).collect_map()
     }
 
     /// The probe results that the status needs.

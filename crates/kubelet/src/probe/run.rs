@@ -8,6 +8,7 @@ use apimachinery::codec::protobuf::put_bytes;
 use bytes::{Bytes, BytesMut};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use ordered::CollectOrdered;
 use tokio::net::TcpStream;
 
 use crate::http_get;
@@ -38,7 +39,8 @@ pub async fn run(
     let timeout = Duration::from_secs(seconds);
     if let Some(action) = &probe.exec {
         // Only literal values from the spec are expanded here.
-        let own: BTreeMap<&str, _> = container.env.iter().flatten().map(|e| (&*e.name, &e.value)).collect();
+        let own: BTreeMap<&str, _> =
+            container.env.iter().flatten().map(|e| (&*e.name, &e.value)).collect_map();
         let value = |name: &str| own.get(name).map(|value| value.as_deref().unwrap_or_default().to_owned());
         let budget = Budget::of_container("the probe's command");
         let command: Vec<String> = action

@@ -8,6 +8,7 @@ use exposition::Samples;
 use http::{Response, StatusCode};
 use jiff::Timestamp;
 use linux::cgroup::Swap;
+use ordered::CollectOrdered;
 use tree::{List, Value, json};
 
 use super::{Body, ServerState, full, json_of, query, text};
@@ -256,5 +257,5 @@ async fn layers(shared: &ServerState) -> BTreeMap<(String, String), Value> {
             "inodesUsed": layer.inodes_used.map_or(0, |v| v.value)});
         Some(((uid, of.metadata?.name), used))
     };
-    all.into_iter().filter_map(layer).collect()
+    all.into_iter().filter_map(layer).collect_map()
 }

@@ -22,6 +22,7 @@ use apimachinery::percent;
 use bytes::Bytes;
 use client::Client;
 use component_base::endpoints::TlsSource;
+use futures::FutureExt as _;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
@@ -302,7 +303,7 @@ pub async fn health(listener: TcpListener, context: Arc<Context>, shutdown: Canc
     while let Some(stream) = shutdown.run_until_cancelled(pool.accept(&listener)).await {
         let (http, usage) = (hyper::server::conn::http1::Builder::new(), stream.usage());
         tokio::spawn(
-            usage.until_shed(http.serve_connection(TokioIo::new(stream), service_fn(handle.clone()))),
+            usage.until_shed(http.serve_connection(TokioIo::new(stream), service_fn(handle.clone()))).boxed(),
         );
     }
 }

@@ -9,6 +9,7 @@ use api::core::v1::Pod;
 use apimachinery::status::Status;
 use bytes::Bytes;
 use cri::v1;
+use futures::FutureExt as _;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Empty, Full};
 use hyper::body::Incoming;
@@ -180,7 +181,7 @@ async fn command(
         Ok(response) => response,
         Err(refusal) => return refusal.map(full_body),
     };
-    tokio::spawn(async move {
+    let relay = async move {
         match upgrade.await {
             Ok(client) => {
                 let dial = dial_spdy(&address);
@@ -188,7 +189,8 @@ async fn command(
             }
             Err(error) => tracing::debug!("switching protocols: {error}"),
         }
-    });
+    };
+    tokio::spawn(relay.boxed());
     response.map(|()| full_body(""))
 }
 
@@ -328,7 +330,7 @@ async fn pass_on(mut request: Request<Incoming>, address: &str) -> Result<Respon
     }
     let runtime = hyper::upgrade::on(&mut upstream_response);
     let client = hyper::upgrade::on(&mut request);
-    tokio::spawn(async move {
+    let relay = async move {
         let (client, runtime) = match tokio::try_join!(client, runtime) {
             Ok((client, runtime)) => (TokioIo::new(client), TokioIo::new(runtime)),
             Err(error) => return tracing::debug!("switching protocols: {error}"),
@@ -337,7 +339,8 @@ async fn pass_on(mut request: Request<Incoming>, address: &str) -> Result<Respon
             true => tunnel::serve(client, runtime).await,
             false => splice::serve(client, runtime).await,
         }
-    });
+    };
+    tokio::spawn(relay.boxed());
     let mut response = Response::new(full_body(""));
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     *response.headers_mut() = headers;

@@ -4,6 +4,7 @@
 use std::os::fd::OwnedFd;
 use std::process::{Command, Stdio};
 
+use futures::FutureExt as _;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
@@ -42,7 +43,7 @@ pub fn respond(mut request: Request<Incoming>, context: &Context) -> Response<Bo
         Err(error) => return text(StatusCode::INTERNAL_SERVER_ERROR, format!("starting a process: {error}")),
     };
     let upgrade = hyper::upgrade::on(&mut request);
-    tokio::spawn(async move {
+    let relay = async move {
         if let Ok(client) = upgrade.await {
             let mut client = TokioIo::new(client);
             let _ = tokio::io::copy_bidirectional_with_sizes(
@@ -54,8 +55,9 @@ pub fn respond(mut request: Request<Incoming>, context: &Context) -> Response<Bo
             .await;
         }
         drop(socket);
-        child.wait().await
-    });
+        let _ = child.wait().await;
+    };
+    tokio::spawn(relay.boxed());
     let mut response = text(StatusCode::SWITCHING_PROTOCOLS, "");
     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
     response.headers_mut().insert(header::UPGRADE, HeaderValue::from_static(program.protocol));

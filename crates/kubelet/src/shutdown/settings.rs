@@ -4,6 +4,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ordered::StableSort;
+
 use crate::pod::spec;
 
 /// Extra time after a group's period, for SIGKILL to take effect and for the CNI plugins.
@@ -77,7 +79,7 @@ impl GracefulShutdown {
             groups.push(PriorityGroup { priority: 0, period: period.saturating_sub(self.critical_period) });
             groups.push(PriorityGroup { priority: spec::CRITICAL, period: self.critical_period });
         }
-        groups.sort_by_key(|group| group.priority);
+        groups.stable_sort_by_key(|group| group.priority);
         groups
     }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use apimachinery::clock::Backoff;
 use linux::inotify::FileWatch;
+use ordered::CollectOrdered;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 /// The debounce delay after a change, because an editor renames the old file before it writes the new one.
@@ -82,11 +83,11 @@ fn unheard(error: &linux::Error) {
 
 /// Collects the file names in a burst of changes. Returns `None` if any file may have changed.
 async fn settled(watch: &FileWatch) -> Option<BTreeSet<OsString>> {
-    let mut names = BTreeSet::from_iter(watch.changed().await);
+    let mut names = ordered::btree_set(watch.changed().await);
     while let Ok(more) = timeout(DEBOUNCE_DELAY, watch.changed()).await {
         names.extend(more);
     }
-    names.into_iter().collect()
+    if names.contains(&None) { None } else { Some(names.into_iter().flatten().collect_set()) }
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Maintains mirror pods, which represent static pods in the API.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::pods::Pods;
 const REJECTION_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// The time of the last rejection, by pod UID.
-pub type RejectionTimes = Arc<Mutex<BTreeMap<String, Instant>>>;
+pub type RejectionTimes = Arc<Mutex<HashMap<String, Instant>>>;
 
 /// Creates and deletes mirror pods to match the static pods, and updates their statuses. The mirror pods of
 /// the `unread` sources stay.

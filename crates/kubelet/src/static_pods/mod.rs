@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::core::v1::Pod;
+use futures::FutureExt as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -112,7 +113,7 @@ async fn run(
                 if mirroring.as_ref().is_none_or(|round| round.is_finished()) {
                     let (known, unread) = (known.clone(), unread.clone());
                     let round = mirrors::sync(context.clone(), pods.clone(), known, unread, refused.clone());
-                    mirroring = Some(AbortOnDropHandle::new(tokio::spawn(round)));
+                    mirroring = Some(AbortOnDropHandle::new(tokio::spawn(round.boxed())));
                 }
                 // Statuses are compared in memory: only a change costs a request.
                 tokio::time::sleep(MIRROR_SYNC_INTERVAL).await;

@@ -1,7 +1,7 @@
 //! The `/metrics/cadvisor` endpoint: CPU, memory, disk and network metrics with cAdvisor's names and labels,
 //! which dashboards and alerts query.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 use exposition::Samples;
 use linux::cgroup::{Cgroups, Pressure, Stats};
@@ -116,7 +116,7 @@ pub fn render(context: &Context, pods: &Pods) -> String {
 }
 
 fn write_swap_and_io(page: &mut String, cgroups: &Cgroups, groups: &[(String, &Usage)]) {
-    let (mut swap, mut disks, mut paths) = (Vec::new(), Vec::new(), BTreeMap::new());
+    let (mut swap, mut disks, mut paths) = (Vec::new(), Vec::new(), HashMap::new());
     for (labels, usage) in groups {
         swap.push((labels.clone(), cgroups.swap(&usage.group).unwrap_or_default().usage));
         for (number, counts) in io::block_io(cgroups, &usage.group) {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use linux::cgroup::{Cgroups, Version};
+use ordered::CollectOrdered;
 
 /// The cumulative I/O of a cgroup and its descendants on one block device.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -47,7 +48,7 @@ fn parse_v2(text: &str) -> BTreeMap<String, DeviceIo> {
         };
         Some((number.to_owned(), io))
     };
-    text.lines().filter_map(device).collect()
+    text.lines().filter_map(device).collect_map()
 }
 
 /// Lines such as `8:0 Read 4096`.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use api::core::v1::Pod;
 use jiff::Timestamp;
 use linux::cgroup::Stats;
+use ordered::{CollectOrdered, StableSort};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -102,7 +103,7 @@ pub fn read(context: &Context, workers: &Pods) -> Snapshot {
         if containers.is_empty() {
             continue;
         }
-        containers.sort_by(|a, b| a.name.cmp(&b.name));
+        containers.stable_sort_by(|a, b| a.name.cmp(&b.name));
         let started = status.start_time.as_ref().map(|at| at.0);
         pods.push(PodUsage { pod, started, usage: usage(parent), containers });
     }
@@ -133,7 +134,7 @@ fn counters(snapshot: &Snapshot) -> BTreeMap<String, u64> {
         std::iter::once(&pod.usage).chain(pod.containers.iter().map(|container| &container.usage))
     });
     let all = std::iter::once(&snapshot.node).chain(pods);
-    all.map(|usage| (usage.group.clone(), usage.stats.cpu_ns)).collect()
+    all.map(|usage| (usage.group.clone(), usage.stats.cpu_ns)).collect_map()
 }
 
 impl Rates {
@@ -171,7 +172,7 @@ fn rates(
         let rate = (used * 1_000_000_000).checked_div(passed.as_nanos())?;
         Some((group.clone(), u64::try_from(rate).ok()?))
     };
-    now.iter().filter_map(rate).collect()
+    now.iter().filter_map(rate).collect_map()
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::{Component, Path, PathBuf};
 
 use linux::selinux;
+use ordered::CollectOrdered;
 
 use super::owner::chown;
 use super::payload::Files;
@@ -94,7 +95,7 @@ fn inherit_label(dir: &Path, base: &Path) -> io::Result<()> {
 /// Creates the missing symlinks, and returns all visible names.
 fn show(dir: &Path, files: &Files) -> io::Result<BTreeSet<String>> {
     let first = |path: &String| path.split('/').next().unwrap_or_default().to_owned();
-    let visible: BTreeSet<String> = files.keys().map(first).collect();
+    let visible: BTreeSet<String> = files.keys().map(first).collect_set();
     for name in &visible {
         let link = dir.join(name);
         if fs::symlink_metadata(&link).is_err() {
@@ -136,7 +137,7 @@ fn same(base: &Path, files: &Files, group: Option<u32>) -> bool {
     if collect(base, "", &mut present).is_err() {
         return false;
     }
-    let desired: BTreeSet<String> = files.keys().cloned().collect();
+    let desired: BTreeSet<String> = files.keys().cloned().collect_set();
     present == desired
         && files.iter().all(|(path, file)| {
             let at = base.join(path);

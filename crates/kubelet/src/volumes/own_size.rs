@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures::FutureExt as _;
+use ordered::CollectOrdered;
 use tokio::time::Instant;
 
 use crate::local_path::usage::measure_directory;
@@ -51,15 +53,16 @@ impl OwnSizes {
             && let Ok(turn) = self.walker.clone().try_lock_owned()
         {
             let sizes = self.clone();
-            tokio::spawn(async move {
+            let walk = async move {
                 for path in due {
                     let measurement = measure(&path).await;
                     sizes.known().insert(path, measurement);
                 }
                 drop(turn);
-            });
+            };
+            tokio::spawn(walk.boxed());
         }
-        known.iter().map(|(path, (size, _))| (path.clone(), *size)).collect()
+        known.iter().map(|(path, (size, _))| (path.clone(), *size)).collect_map()
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use api::core::v1::{ConfigMap, DownwardAPIVolumeFile, KeyToPath, Pod, Secret, Volume};
 use client::Store;
+use ordered::CollectOrdered;
 
 use super::pod_certificates::Credential;
 use super::trust_bundles::{ClusterTrustBundle, trust_anchors};
@@ -223,7 +224,7 @@ fn config_map(
     let Some(map) = found else { return Ok(()) };
     let text = map.data.iter().flatten().map(|(k, v)| (k.as_str(), v.as_bytes()));
     let binary = map.binary_data.iter().flatten().map(|(k, v)| (k.as_str(), v.0.as_slice()));
-    ask.select(files, text.chain(binary).collect(), "configmap", resolved.budget)
+    ask.select(files, text.chain(binary).collect_map(), "configmap", resolved.budget)
 }
 
 fn secret(
@@ -235,7 +236,7 @@ fn secret(
     let found: Option<&Secret> = ask.find(&resolved.sources.secrets, namespace, ["secret", "secret"])?;
     let Some(secret) = found else { return Ok(()) };
     let data = secret.data.iter().flatten().map(|(k, v)| (k.as_str(), v.0.as_slice()));
-    ask.select(files, data.collect(), "secret", resolved.budget)
+    ask.select(files, data.collect_map(), "secret", resolved.budget)
 }
 
 fn downward(

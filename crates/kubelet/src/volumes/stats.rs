@@ -7,7 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use api::core::v1::{Pod, Volume};
+use futures::FutureExt as _;
 use jiff::Timestamp;
+use ordered::CollectOrdered;
 use tokio::time::Instant;
 
 use super::own_size::{OwnSize, OwnSizes};
@@ -108,7 +110,8 @@ pub(crate) async fn read(context: &Arc<Context>) -> Vec<VolumeStats> {
     for (key, entry) in context.volume_stats.entries().iter_mut() {
         if !entry.is_measuring && entry.measured_at.is_none_or(|at| at.elapsed() >= MAX_AGE) {
             entry.is_measuring = true;
-            measurements.push(tokio::spawn(measure(context.clone(), key.clone(), entry.source.clone())));
+            measurements
+                .push(tokio::spawn(measure(context.clone(), key.clone(), entry.source.clone()).boxed()));
         }
     }
     let _ = tokio::time::timeout(TIMEOUT, futures::future::join_all(measurements)).await;
@@ -127,8 +130,8 @@ pub(crate) async fn read_with_own_sizes(context: &Arc<Context>) -> Vec<(VolumeSt
         _ => None,
     };
     let volumes = read(context).await;
-    let paths = BTreeMap::from_iter(context.volume_stats.entries().iter().filter_map(path_of));
-    let sizes = context.volume_stats.own_sizes.read(paths.values().cloned().collect());
+    let paths = ordered::btree_map(context.volume_stats.entries().iter().filter_map(path_of));
+    let sizes = context.volume_stats.own_sizes.read(paths.values().cloned().collect_set());
     let with_size = |volume: VolumeStats| {
         let path = paths.get(&(volume.pod_uid.clone(), volume.name.clone()));
         Some((volume, path.map_or(Some(OwnSize::AsFileSystem), |path| sizes.get(path).copied())?))

@@ -12,6 +12,7 @@ use apimachinery::clock::Entropy;
 use apimachinery::labels::Selector;
 use client::{Client, Informer, ListParams, Store};
 use go_compat::pem;
+use ordered::CollectOrdered;
 use tasks::Tasks;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -78,7 +79,7 @@ impl TrustBundles {
     ) -> Result<Store<ClusterTrustBundle>, String> {
         let subscriber = || {
             let all = spec::spec(pod).volumes.iter().flatten().flat_map(projections);
-            let names = all.filter_map(|it| it.name.clone().or_else(|| it.signer_name.clone())).collect();
+            let names = all.filter_map(|it| it.name.clone().or_else(|| it.signer_name.clone())).collect_set();
             Subscriber { names, wake: wake.clone() }
         };
         let (informer, due) = {
@@ -139,7 +140,7 @@ pub fn trust_anchors(
         });
     }
     let blocks = found.iter().flat_map(|bundle| pem::blocks(bundle.spec.trust_bundle.as_bytes()));
-    let certificates = BTreeSet::from_iter(blocks.map(|block| block.content));
+    let certificates = ordered::btree_set(blocks.map(|block| block.content));
     Ok(certificates.iter().map(|der| pem::encode("CERTIFICATE", der)).collect())
 }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use api::core::v1::{Container, Pod};
+use ordered::CollectOrdered;
 
 use crate::pod::spec;
 
@@ -51,7 +52,7 @@ impl VolumeUsage {
         let mounts = container.volume_mounts.iter().flatten();
         // In sorted order, a path is followed by the paths below it.
         let sorted: BTreeMap<PathBuf, &String> =
-            mounts.map(|one| (clean(&one.mount_path), &one.name)).collect();
+            mounts.map(|one| (clean(&one.mount_path), &one.name)).collect_map();
         let mut above: Vec<(&Path, &String)> = Vec::new();
         for (path, name) in &sorted {
             while let Some((outer, volume)) = above.last() {

@@ -134,7 +134,7 @@ impl Worker {
             );
             (nodes.count() > 0).then(|| (name.clone(), nodes))
         };
-        let affinities = Affinities::from_iter(spec::in_start_order(pod).filter_map(held));
+        let affinities = ordered::btree_map(spec::in_start_order(pod).filter_map(held));
         if !affinities.is_empty() || !resources::has_exclusive_resources(pod) {
             return affinities;
         }

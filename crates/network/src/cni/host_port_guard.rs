@@ -13,6 +13,7 @@ use std::time::Duration;
 use apimachinery::clock::Backoff;
 use linux::netlink::Netlink;
 use linux::nftables::Watch;
+use ordered::CollectOrdered;
 use tokio::time::{sleep, timeout};
 use tree::{Value, json};
 
@@ -100,7 +101,7 @@ impl HostPortGuard {
         // The plugin cannot have written to a table that iptables cannot read.
         let Ok(listing) = iptables::list(family, "nat").await else { return Ok(false) };
         // After the listing: an address is leased before the plugin adds its rules.
-        let leased: BTreeSet<String> = leases::read(&self.config).into_iter().map(|(_, id)| id).collect();
+        let leased: BTreeSet<String> = leases::read(&self.config).into_iter().map(|(_, id)| id).collect_set();
         // A saved ruleset has the rules of deleted pods, which would take the ports of their successors.
         let stale = pod_removal(&self.config.network, &listing, |id| !leased.contains(id));
         let mut result = Ok(!stale.is_empty());

@@ -6,6 +6,8 @@
 
 use std::collections::BTreeSet;
 
+use ordered::CollectOrdered;
+
 use crate::ip_family::IpFamily;
 use crate::iptables;
 
@@ -19,8 +21,8 @@ const SHARED: [&str; 3] = [DISPATCH, SET_MARK, MASQUERADE];
 /// a `hostIP` names one. Without its resolver, the node could not pull the image of the pod that has taken the port.
 /// The plugin's `conditionsV4` would apply to all ports.
 pub(super) fn resolver_exemptions(network: &str, listing: &str) -> String {
-    let chains: BTreeSet<&str> = pod_rules(network, listing).map(|(.., chain)| chain).collect();
-    let present: BTreeSet<&str> = rules(listing).map(|(_, rule, _)| rule).collect();
+    let chains: BTreeSet<&str> = pod_rules(network, listing).map(|(.., chain)| chain).collect_set();
+    let present: BTreeSet<&str> = rules(listing).map(|(_, rule, _)| rule).collect_set();
     let exemption = |(chain, rule, _): (&str, &str, &str)| {
         let (matches, _) = rule.strip_prefix(chain)?.split_once(" -j DNAT")?;
         // An address would come first.
@@ -35,9 +37,10 @@ pub(super) fn resolver_exemptions(network: &str, listing: &str) -> String {
 pub(super) fn published<'a>(network: &str, listing: &'a str) -> BTreeSet<&'a str> {
     let jumps = [("PREROUTING", DISPATCH), ("OUTPUT", DISPATCH), ("POSTROUTING", MASQUERADE)];
     let jumps = jumps.into_iter().chain([(SET_MARK, "MARK"), (MASQUERADE, "MASQUERADE")]);
-    let found: BTreeSet<(&str, &str)> = rules(listing).map(|(chain, _, target)| (chain, target)).collect();
-    let has_shared_rules = found.is_superset(&jumps.collect());
-    pod_rules(network, listing).map(|(id, ..)| id).filter(|_| has_shared_rules).collect()
+    let found: BTreeSet<(&str, &str)> =
+        rules(listing).map(|(chain, _, target)| (chain, target)).collect_set();
+    let has_shared_rules = found.is_superset(&jumps.collect_set());
+    pod_rules(network, listing).map(|(id, ..)| id).filter(|_| has_shared_rules).collect_set()
 }
 
 /// Removes the host ports of a network, and then the shared chains if no other network has a rule in them.

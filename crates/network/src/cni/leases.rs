@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use linux::netlink::{IpNet, Netlink};
+use ordered::CollectOrdered;
 
 use super::Config;
 
@@ -41,7 +42,7 @@ impl Leases {
             let is_outside = !ranges.iter().any(|range| range.contains(&address));
             *self.sandboxes.entry(id).or_default() |= was_lost || is_outside || bridge.is_none();
         }
-        self.sandboxes.iter().filter(|(_, cut)| **cut).map(|(id, _)| id.clone()).collect()
+        self.sandboxes.iter().filter(|(_, cut)| **cut).map(|(id, _)| id.clone()).collect_set()
     }
 }
 
@@ -51,7 +52,7 @@ pub(super) fn directory(config: &Config) -> PathBuf {
 
 /// The IDs of the sandboxes that have one of these addresses.
 pub fn sandboxes_with(config: &Config, addresses: &BTreeSet<IpAddr>) -> BTreeSet<String> {
-    addresses.iter().filter_map(|address| owner(&directory(config).join(address.to_string()))).collect()
+    addresses.iter().filter_map(|address| owner(&directory(config).join(address.to_string()))).collect_set()
 }
 
 fn owner(lease: &Path) -> Option<String> {

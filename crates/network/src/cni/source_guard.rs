@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use linux::inotify::FileWatch;
 use linux::netlink::{Netlink, Sources};
+use ordered::CollectOrdered;
 use tokio::sync::Mutex;
 
 use super::{Config, leases};
@@ -63,7 +64,8 @@ impl SourceGuard {
     async fn filter(&self, includes_unknown: bool) -> linux::Result<()> {
         let (mut filtered, netlink) = (self.filtered.lock().await, Netlink::connect()?);
         let ports = netlink.veth_ports(&self.config.bridge).await?;
-        *filtered = ports.iter().map(|port| port.index).filter(|index| filtered.contains(index)).collect();
+        *filtered =
+            ports.iter().map(|port| port.index).filter(|index| filtered.contains(index)).collect_set();
         let (mut observed, mut failures) = (BTreeMap::new(), Vec::new());
         for port in ports.iter().filter(|port| !filtered.contains(&port.index)) {
             match port.peer_addresses().await {
@@ -93,14 +95,15 @@ impl SourceGuard {
 /// What each port may send from: the addresses that are leased to its sandbox. A running pod may have added the
 /// address of another sandbox, which then belongs to the port that has no others.
 fn plan(observed: &BTreeMap<u32, Sources>, leases: &[(IpAddr, String)]) -> BTreeMap<u32, Sources> {
-    let owners: BTreeMap<IpAddr, &str> = leases.iter().map(|(address, id)| (*address, id.as_str())).collect();
+    let owners: BTreeMap<IpAddr, &str> =
+        leases.iter().map(|(address, id)| (*address, id.as_str())).collect_map();
     let mut leased: BTreeMap<&str, Vec<IpAddr>> = BTreeMap::new();
     owners.iter().for_each(|(address, id)| leased.entry(*id).or_default().push(*address));
     let sandboxes = |port: &Sources| -> BTreeSet<&str> {
-        port.addresses.iter().filter_map(|address| owners.get(address).copied()).collect()
+        port.addresses.iter().filter_map(|address| owners.get(address).copied()).collect_set()
     };
     let certain: BTreeSet<&str> =
-        observed.values().map(sandboxes).filter(|ids| ids.len() == 1).flatten().collect();
+        observed.values().map(sandboxes).filter(|ids| ids.len() == 1).flatten().collect_set();
     let allowed = |port: &Sources| {
         let mut ids = sandboxes(port);
         if ids.len() > 1 {
@@ -109,7 +112,7 @@ fn plan(observed: &BTreeMap<u32, Sources>, leases: &[(IpAddr, String)]) -> BTree
         let addresses = ids.first().filter(|_| ids.len() == 1).and_then(|id| leased.get(id));
         Sources { mac: port.mac, addresses: addresses.cloned().unwrap_or_default() }
     };
-    observed.iter().map(|(index, port)| (*index, allowed(port))).collect()
+    observed.iter().map(|(index, port)| (*index, allowed(port))).collect_map()
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use api::core::v1::{Node, Service};
 use api::discovery::v1::EndpointSlice;
+use ordered::CollectOrdered;
 use serde::{Deserialize, Serialize};
 
 use crate::service_of;
@@ -125,7 +126,7 @@ pub(super) fn of_service(service: &Service) -> Option<(String, Entry)> {
     let is_alias = spec.type_.as_deref() == Some("ExternalName");
     let listed = spec.cluster_ips.iter().flatten().chain(&spec.cluster_ip).filter(|_| !is_alias);
     let entry = ServiceEntry {
-        cluster_ips: Vec::from_iter(listed.filter_map(|ip| ip.parse().ok()).collect::<BTreeSet<_>>()),
+        cluster_ips: Vec::from_iter(listed.filter_map(|ip| ip.parse().ok()).collect_set()),
         external_name: spec.external_name.clone().filter(|_| is_alias),
         ports: spec.ports.iter().flatten().filter_map(|it| port(&it.name, &it.protocol, it.port)).collect(),
     };
@@ -154,6 +155,6 @@ pub(super) fn of_slice(slice: &EndpointSlice) -> Option<(String, Entry)> {
 pub(super) fn of_node(node: &Node) -> Option<(String, Entry)> {
     let key = format!("{NODE}{}", node.metadata.name.as_deref()?);
     let internal = node.status.as_ref()?.addresses.iter().flatten().filter(|it| it.type_ == "InternalIP");
-    let addresses: BTreeSet<IpAddr> = internal.filter_map(|it| it.address.parse().ok()).collect();
+    let addresses: BTreeSet<IpAddr> = internal.filter_map(|it| it.address.parse().ok()).collect_set();
     (!addresses.is_empty()).then_some((key, Entry::Node(addresses)))
 }

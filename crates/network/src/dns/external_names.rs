@@ -8,6 +8,7 @@ use std::sync::Arc;
 use apimachinery::clock::Entropy;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use hickory_proto::rr::RecordType;
+use ordered::CollectOrdered;
 use rustls::pki_types::CertificateDer;
 
 use super::custom::{CustomConfig, Upstream, normalize, zones_of};
@@ -51,9 +52,10 @@ impl ExternalNames {
     pub fn set_rules(&mut self, entries: &RuleEntries, domain: &str) {
         let mut config = match &entries.custom {
             Some(CustomFiles { files, own }) => CustomConfig::parse(files, domain, own),
-            None => {
-                CustomConfig { zones: [(String::new(), Upstream::Failure)].into(), ..CustomConfig::default() }
-            }
+            None => CustomConfig {
+                zones: ordered::btree_map([(String::new(), Upstream::Failure)]),
+                ..CustomConfig::default()
+            },
         };
         config.zones.entry(String::new()).or_insert(Upstream::Node);
         let of_node = Arc::new(Resolvers::of_node(entries.resolvers.clone(), self.entropy.clone()));
@@ -67,7 +69,7 @@ impl ExternalNames {
                 Source::Servers(Arc::new(Resolvers::of_rule(servers, &system_cas, self.entropy.clone())))
             }
         };
-        self.zones = config.zones.into_iter().map(|(zone, upstream)| (zone, source(upstream))).collect();
+        self.zones = config.zones.into_iter().map(|(zone, upstream)| (zone, source(upstream))).collect_map();
         self.hosts = config.hosts;
     }
 

@@ -2,6 +2,7 @@ use api::core::v1::{Service, ServicePort, ServiceSpec};
 use api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
 use api::intstr::IntOrString;
 use api::meta::v1::ObjectMeta;
+use ordered::CollectOrdered;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
@@ -16,7 +17,7 @@ pub fn service_objects(cluster_ip: IpAddr, server: SocketAddr) -> (Service, Endp
     let labels = |more: &[(&str, &str)]| -> BTreeMap<String, String> {
         let common = [("k8s-app", "kube-dns"), ("kubernetes.io/cluster-service", "true")];
         let pairs = common.iter().chain(more);
-        pairs.map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect()
+        pairs.map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect_map()
     };
     let family = if server.is_ipv4() { "IPv4" } else { "IPv6" };
     let ports = [("dns", "UDP"), ("dns-tcp", "TCP")];

@@ -5,6 +5,7 @@ use super::entry::{Host, Port, ServiceEntry, SliceEntry};
 use hickory_proto::rr::rdata::{A, AAAA, CNAME, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use linux::netlink::IpNet;
+use ordered::CollectOrdered;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::str::FromStr;
@@ -288,12 +289,12 @@ fn targets(zone: &Zone, service: &Service<'_>, predicate: impl Fn(&Port) -> bool
     if external_name(service).is_some() {
         return Targets::new();
     }
-    let ips = BTreeSet::from_iter(service.entry.cluster_ips.iter().copied());
+    let ips = ordered::btree_set(service.entry.cluster_ips.iter().copied());
     if ips.is_empty() {
         return endpoint_targets(zone, service, None, predicate);
     }
     let ports = service.entry.ports.iter().filter(|port| predicate(port)).take(MAX_TARGETS);
-    ports.map(|port| ((String::new(), port.number), ips.clone())).collect()
+    ports.map(|port| ((String::new(), port.number), ips.clone())).collect_map()
 }
 
 /// As [`targets`], for all ready endpoints, or only those with one label.

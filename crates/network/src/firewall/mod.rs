@@ -25,6 +25,7 @@ use apimachinery::clock::Backoff;
 use client::{Informer, Object as _};
 use linux::netlink::IpNet;
 use linux::nftables::{self, Change, Watch};
+use ordered::CollectOrdered;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -131,7 +132,7 @@ pub async fn maintain(mut config: Config, node_name: &str, nodes: &Informer<Node
         if nodes.has_synced() {
             let all = nodes.store().list();
             let others = all.iter().filter(|node| node.name() != node_name);
-            config.nodes = Some(others.flat_map(|node| node_ips(node)).collect());
+            config.nodes = Some(others.flat_map(|node| node_ips(node)).collect_set());
         }
         let (pass, ()) = tokio::join!(open_iptables(&config, status), tables.open(&config, status));
         // Our own change causes a notification too. If each pass finds work, another program is undoing it.

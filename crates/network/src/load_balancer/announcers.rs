@@ -12,6 +12,7 @@ use api::meta::v1::MicroTime;
 use apimachinery::clock::{Clock, Entropy};
 use client::{Client, Event, Informer, ListParams, Object as _, Store};
 use jiff::{SignedDuration, Timestamp};
+use ordered::CollectOrdered;
 use tasks::Tasks;
 use tokio::time::Instant;
 use tokio_util::sync::DropGuard;
@@ -151,7 +152,7 @@ impl Heartbeats {
         last.iter()
             .filter(|(_, time)| time.elapsed() > HEARTBEAT_TIMEOUT)
             .map(|(name, _)| name.clone())
-            .collect()
+            .collect_set()
     }
 }
 
@@ -164,7 +165,7 @@ pub async fn reconcile(
     lost: &BTreeSet<String>,
 ) -> client::Result<Vec<(IpAddr, String)>> {
     let mut leases = client.list::<Lease>(LEASE_NAMESPACE, &ListParams::labels(LEASE_LABEL)).await?.items;
-    let current = BTreeMap::from_iter(leases.iter().filter_map(assignment));
+    let current = ordered::btree_map(leases.iter().filter_map(assignment));
     let mut moved = Vec::new();
     for (address, chosen) in plan(candidates, &current, lost) {
         let Some((holder, standbys)) = chosen.split_first() else { continue };

@@ -12,6 +12,7 @@ use api::meta::v1::Time;
 use apimachinery::clock::{Clock, Entropy};
 use client::{Client, Event, EventType, Informer, Receipt, Recorder, SharedInformers};
 use client::{Object as _, key_of};
+use ordered::CollectOrdered;
 use tasks::Tasks;
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -142,7 +143,7 @@ impl Controller {
     fn observe(&mut self) -> Snapshot {
         let services = objects::services(self.services.store());
         let balanced = || services.iter().filter(|service| plan::is_load_balancer(service));
-        let uids = BTreeSet::from_iter(balanced().filter_map(|service| service.metadata.uid.as_ref()));
+        let uids = ordered::btree_set(balanced().filter_map(|service| service.metadata.uid.as_ref()));
         self.overwrites.retain(|uid, _| uids.contains(uid));
         for service in balanced().filter(|service| plan::is_overwritten(service)) {
             let versions =
@@ -162,8 +163,8 @@ impl Controller {
             host_ports: listening
                 .into_iter()
                 .map(|(protocol, port)| (protocol.to_uppercase(), port.into()))
-                .collect(),
-            contested: contested.map(|(uid, _)| uid.clone()).collect(),
+                .collect_set(),
+            contested: contested.map(|(uid, _)| uid.clone()).collect_set(),
             services,
         }
     }

@@ -54,7 +54,7 @@ impl Responder {
             setsockopt(&raw, sockopt::Ipv6RecvHopLimit, &true)?;
             let socket = UdpSocket::from_std(raw.into())?;
             socket.set_multicast_loop_v6(false)?;
-            for group in BTreeSet::from_iter(addresses.iter().map(|address| solicited_node_group(*address))) {
+            for group in ordered::btree_set(addresses.iter().map(|address| solicited_node_group(*address))) {
                 socket.join_multicast_v6(&group, index)?;
             }
             Ok(socket)

@@ -10,6 +10,7 @@ use api::core::v1::{LoadBalancerIngress, LoadBalancerStatus, Node, PortStatus, S
 use api::discovery::v1::EndpointSlice;
 use api::meta::v1::{Condition, Time};
 use client::{Key, Object as _, key_of};
+use ordered::{CollectOrdered, StableSort};
 
 use super::request::{AddressRequest, sharing_key};
 use super::{CLASS, CONDITION, NODE_ADDRESSES, POOL_ADDRESS, Pool, REQUESTED_NODE_ADDRESSES, own_condition};
@@ -175,7 +176,7 @@ pub fn plan(pool: Option<&Pool>, snapshot: &Snapshot) -> Vec<(Arc<Service>, Deci
         pool.is_some() && is_ours(service) && !is_contested
     };
     let (mut ours, others): (Vec<_>, Vec<_>) = snapshot.services.iter().partition(is_served);
-    ours.sort_by_key(|service| service.metadata.creation_timestamp.as_ref().map(|time| time.0));
+    ours.stable_sort_by_key(|service| service.metadata.creation_timestamp.as_ref().map(|time| time.0));
     let mut decisions = Vec::new();
     if let Some(pool) = pool.filter(|_| !ours.is_empty()) {
         let mut planner = Planner::new(pool, snapshot, &others);
@@ -206,7 +207,7 @@ struct Planner<'a> {
 
 impl<'a> Planner<'a> {
     fn new(pool: &'a Pool, snapshot: &'a Snapshot, others: &[&Arc<Service>]) -> Planner<'a> {
-        let of_nodes = BTreeSet::from_iter(snapshot.nodes.iter().flat_map(|node| node_addresses(node)));
+        let of_nodes = ordered::btree_set(snapshot.nodes.iter().flat_map(|node| node_addresses(node)));
         let mut taken =
             Vec::from_iter(snapshot.services.iter().flat_map(|it| ports(it, |port| port.node_port)));
         for service in others.iter().filter(|service| addresses(service).any(|it| of_nodes.contains(&it))) {
@@ -227,8 +228,8 @@ impl<'a> Planner<'a> {
             pool,
             snapshot,
             endpoint_nodes,
-            ports: taken.into_iter().map(|port| (port, Key::default())).collect(),
-            foreign_addresses: in_use.collect(),
+            ports: taken.into_iter().map(|port| (port, Key::default())).collect_map(),
+            foreign_addresses: in_use.collect_set(),
             owners: BTreeMap::new(),
             requested: BTreeSet::new(),
         }
@@ -342,7 +343,7 @@ impl<'a> Planner<'a> {
             ));
         }
         self.ports.extend(service_ports.into_iter().map(|port| (port, key.clone())));
-        addresses.sort_unstable_by_key(|address| (families.iter().position(|it| it.has(*address)), *address));
+        addresses.stable_sort_by_key(|address| (families.iter().position(|it| it.has(*address)), *address));
         addresses.dedup();
         Ok(Decision::NodeAddresses(addresses))
     }

@@ -16,6 +16,7 @@ use client::{Client, SharedInformers};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use linux::arp::{Mac, Socket};
 use linux::netlink::Netlink;
+use ordered::CollectOrdered;
 use tasks::Tasks;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -56,7 +57,12 @@ pub fn speak(
         is_needed.cancelled().await;
         let (informer, stop) = (leases.clone(), tasks.shutdown().clone());
         let roles = move || {
-            informer.store().list().iter().filter_map(|lease| announcers::role(lease, &node_name)).collect()
+            informer
+                .store()
+                .list()
+                .iter()
+                .filter_map(|lease| announcers::role(lease, &node_name))
+                .collect_map()
         };
         // A stalled disk can block all other threads.
         tasks.thread("speaker", move || {

@@ -20,9 +20,10 @@ pub const DNS_PORT: u16 = 53;
 const DNS_PORTS: [(&str, Protocol, u16); 2] =
     [("dns", Protocol::Udp, DNS_PORT), ("dns-tcp", Protocol::Tcp, DNS_PORT)];
 
-static DNS_LABELS: LazyLock<Labels> = LazyLock::new(|| [("k8s-app".into(), "kube-dns".into())].into());
+static DNS_LABELS: LazyLock<Labels> =
+    LazyLock::new(|| ordered::btree_map([("k8s-app".into(), "kube-dns".into())]));
 static INGRESS_LABELS: LazyLock<Labels> =
-    LazyLock::new(|| [("app.kubernetes.io/name".into(), "corten-ingress".into())].into());
+    LazyLock::new(|| ordered::btree_map([("app.kubernetes.io/name".into(), "corten-ingress".into())]));
 
 /// The index of pods, and of the nodes that serve the Ingress.
 const BY_ADDRESS: &str = "address";

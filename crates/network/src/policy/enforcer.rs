@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use apimachinery::clock::Entropy;
 use client::{Backoff, Client, Event, Informer, Kind, ListParams};
+use ordered::CollectOrdered;
 use tasks::Tasks;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -211,7 +212,8 @@ impl Enforcer {
         changes.needs_plan |=
             shared.needs_plan.swap(false, Ordering::SeqCst) || requests != shared.outcome.borrow().requests;
         let dns_port = Some(shared.dns_port.load(Ordering::SeqCst)).filter(|port| *port != 0);
-        let claims = shared.claims().iter().map(|(address, (claim, _))| (*address, claim.clone())).collect();
+        let claims =
+            shared.claims().iter().map(|(address, (claim, _))| (*address, claim.clone())).collect_map();
         peers.tracker.update(&Config { dns_port, ..shared.config.clone() }, claims, changes)
     }
 
@@ -227,7 +229,7 @@ impl Enforcer {
         let applied = kernel.apply(&update).await;
         let is_bridge_filtered = crate::cni::has_bridge_netfilter();
         let can_filter = is_bridge_filtered && (applied.is_ok() || !linux::nftables::is_unsupported());
-        self.set_unprotected(plan.isolated.iter().copied().filter(|_| !can_filter).collect());
+        self.set_unprotected(plan.isolated.iter().copied().filter(|_| !can_filter).collect_set());
         if let Err(error) = applied {
             let message = format!("the rules could not be updated: {}", error.chain());
             let remedy =

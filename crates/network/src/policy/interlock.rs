@@ -12,6 +12,7 @@ use std::net::IpAddr;
 
 use linux::netlink::{Hook, Instruction, Netlink};
 use nix::libc::{self, BPF_ABS, BPF_B, BPF_H, BPF_JA, BPF_JEQ, BPF_JMP, BPF_JSET, BPF_LD, BPF_RET, BPF_W};
+use ordered::CollectOrdered;
 
 // Neither bit is in the marks of kube-proxy (0xc000), portmap (0x2000), Calico and Tailscale (0xffff0000), or
 // wg-quick (0xca6c).
@@ -72,7 +73,7 @@ impl Interlock {
         let ports = netlink.veth_ports(&self.bridge).await?;
         let ports = ports.iter().map(|port| (port.index, Hook::Egress, &to_pod));
         let filters = Vec::from_iter(ports.chain([(bridge.index, Hook::Ingress, &to_node)]));
-        let mut result = Ok(filters.iter().map(|filter| filter.0).collect());
+        let mut result = Ok(filters.iter().map(|filter| filter.0).collect_set());
         for (index, hook, program) in filters {
             let updated = match program {
                 _ if current.contains(&index) => continue,

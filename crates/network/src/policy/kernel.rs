@@ -5,6 +5,7 @@ use std::io;
 use std::path::PathBuf;
 
 use linux::nftables::{self, Batch, Family, TableMonitor, Watch};
+use ordered::CollectOrdered;
 use tree::Value;
 
 use super::checkpoint::Checkpoint;
@@ -191,7 +192,7 @@ pub async fn denied_packets(table: &str) -> linux::Result<BTreeMap<String, u64>>
         let counter = &object["counter"];
         Some((counter["name"].as_str()?.to_owned(), counter["packets"].as_u64()?))
     });
-    Ok(counts.collect())
+    Ok(counts.collect_map())
 }
 
 #[cfg(test)]

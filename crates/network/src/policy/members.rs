@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use api::networking::v1::NetworkPolicyPeer;
 use linux::nftables::ElementChanges;
+use ordered::StableSort;
 
 use super::endpoints::{Cluster, Endpoint};
 use super::objects::NetworkPolicy;
@@ -125,7 +126,7 @@ impl Members {
     ) {
         let Some(set) = self.0.get_mut(name).filter(|_| family.has(address)) else { return };
         let mut new = Vec::from_iter(endpoints.iter().flat_map(|endpoint| membership.elements(endpoint)));
-        new.sort_unstable();
+        new.stable_sort();
         new.dedup();
         let old = if new.is_empty() { set.remove(&address) } else { set.insert(address, new.clone()) };
         let old = old.unwrap_or_default();

@@ -124,7 +124,7 @@ pub fn trim(metadata: &mut ObjectMeta) {
         uid: old.uid,
         resource_version: old.resource_version,
         labels: old.labels,
-        annotations: mirror.map(|entry| Labels::from([entry])),
+        annotations: mirror.map(|entry| ordered::btree_map([entry])),
         creation_timestamp: old.creation_timestamp,
         deletion_timestamp: old.deletion_timestamp,
         ..ObjectMeta::default()

@@ -25,6 +25,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use client::{Object as _, key_of};
+use ordered::CollectOrdered;
 use sha2::{Digest as _, Sha256};
 
 use super::endpoints::{Cluster, Endpoint, LocalEndpoints, SYSTEM_NAMESPACE};
@@ -55,9 +56,9 @@ pub struct Plan {
 pub fn plan(config: &Config, cluster: &Cluster) -> Plan {
     let endpoints = cluster.local_endpoints();
     let namespaces =
-        BTreeSet::from_iter(endpoints.pods.iter().map(Endpoint::namespace).chain([SYSTEM_NAMESPACE]));
+        ordered::btree_set(endpoints.pods.iter().map(Endpoint::namespace).chain([SYSTEM_NAMESPACE]));
     let policies =
-        &namespaces.into_iter().map(|name| (name, cluster.policies.list_namespace(name))).collect();
+        &namespaces.into_iter().map(|name| (name, cluster.policies.list_namespace(name))).collect_map();
     let has_ipv6 = config.cluster_cidrs.iter().any(|cidr| cidr.addr().is_ipv6());
     let families = if has_ipv6 { &IpFamily::ALL[..] } else { &[IpFamily::V4] };
     let (table, memberships) = Default::default();
@@ -70,8 +71,8 @@ pub fn plan(config: &Config, cluster: &Cluster) -> Plan {
     let addresses = Vec::from_iter(endpoints.pods.iter().map(|pod| pod.address));
     let isolated = &ingress | &egress;
     let open = addresses.iter().copied().filter(|address| !ingress.contains(address));
-    let allowed_destinations = (!ingress.is_empty()).then(|| open.collect());
-    let gateways = endpoints.gateways.iter().copied().filter(|_| !egress.is_empty()).collect();
+    let allowed_destinations = (!ingress.is_empty()).then(|| open.collect_set());
+    let gateways = endpoints.gateways.iter().copied().filter(|_| !egress.is_empty()).collect_set();
     let isolation = Isolation { denied_sources: egress, gateways, allowed_destinations };
     Plan { table: planner.table, memberships: planner.memberships, addresses, isolated, isolation }
 }

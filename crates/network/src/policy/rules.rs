@@ -7,6 +7,7 @@ use api::intstr::IntOrString;
 use api::meta::v1::LabelSelector;
 use api::networking::v1::{IPBlock, NetworkPolicyPeer, NetworkPolicyPort};
 use client::Object as _;
+use ordered::{CollectOrdered, StableSort};
 
 use super::endpoints::{DNS_PORT, Endpoint};
 use super::objects::{Labels, NetworkPolicy};
@@ -111,7 +112,7 @@ impl<'a> Rule<'a> {
                 ranges.entry(protocol).or_default().push((first.into(), last.into()));
             }
         }
-        ranges.into_iter().map(|(protocol, ranges)| (protocol, merge(ranges))).collect()
+        ranges.into_iter().map(|(protocol, ranges)| (protocol, merge(ranges))).collect_map()
     }
 
     /// Its ports that are given by name. The destination pod decides their numbers.
@@ -179,7 +180,7 @@ fn contains(ranges: &[Range], value: u128) -> bool {
 
 /// Sorts ranges and joins those that touch, because nftables refuses overlaps.
 fn merge(mut ranges: Vec<Range>) -> Vec<Range> {
-    ranges.sort_unstable();
+    ranges.stable_sort();
     let mut merged: Vec<Range> = Vec::new();
     for (first, last) in ranges {
         match merged.last_mut() {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use api::core::v1::Node;
 use jiff::Timestamp;
 use linux::netlink::{IpNet, IpNetExt as _};
+use ordered::StableSort;
 use sha2::{Digest, Sha256};
 
 use super::Config;
@@ -86,7 +87,7 @@ pub fn observe(config: &Config, nodes: &[Arc<Node>]) -> (Peer, Vec<Peer>) {
         own.internal_ips.push(config.node_ip);
     }
     peers.iter_mut().for_each(|peer| restrict(config, &own, peer));
-    peers.sort_by(|a, b| (a.created, &a.name).cmp(&(b.created, &b.name)));
+    peers.stable_sort_by(|a, b| (a.created, &a.name).cmp(&(b.created, &b.name)));
     (own, peers)
 }
 

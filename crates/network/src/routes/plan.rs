@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use linux::netlink::{IpNet, IpNetExt as _, Link, Route};
+use ordered::CollectOrdered;
 
 use super::peers::Peer;
 use super::{Config, Mode};
@@ -131,12 +132,12 @@ pub fn routes(peers: &[Peer], paths: &BTreeMap<IpNet, Path>, tunnel: Option<u32>
 pub fn changes(config: &Config, desired: &[PodRoute], present: &[Route]) -> Changes {
     let ours = || present.iter().filter(|route| is_pod_route(config, route));
     let found: BTreeMap<_, _> =
-        ours().map(|route| ((route.destination, route.gateway), route.index)).collect();
+        ours().map(|route| ((route.destination, route.gateway), route.index)).collect_map();
     let is_present = |route: &PodRoute| {
         let index = found.get(&(route.destination, Some(route.gateway)));
         index.is_some_and(|index| route.tunnel.is_none() || route.tunnel == *index)
     };
-    let destinations: BTreeSet<IpNet> = desired.iter().map(|route| route.destination).collect();
+    let destinations: BTreeSet<IpNet> = desired.iter().map(|route| route.destination).collect_set();
     let stale = ours().filter(|route| !destinations.contains(&route.destination));
     Changes {
         set: desired.iter().copied().filter(|route| !is_present(route)).collect(),

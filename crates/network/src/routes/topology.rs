@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use linux::netlink::{IpNet, Route};
+use ordered::CollectOrdered;
 
 use super::peers::{Peer, restrict};
 use super::plan::{self, Host, Path, PodRoute};
@@ -54,9 +55,12 @@ impl Topology {
             *counts.entry(claim).or_default() += 1;
         }
         Topology {
-            routes: plan::routes(&peers, &paths, tunnel).into_iter().map(|it| (it.destination, it)).collect(),
+            routes: plan::routes(&peers, &paths, tunnel)
+                .into_iter()
+                .map(|it| (it.destination, it))
+                .collect_map(),
             tunneled_peers: peers.iter().filter(|peer| is_tunneled(peer, &paths)).count(),
-            peers: peers.into_iter().map(|peer| (peer.name.clone(), peer)).collect(),
+            peers: peers.into_iter().map(|peer| (peer.name.clone(), peer)).collect_map(),
             host: host.without_pod_routes(config),
             claims: counts,
             own,

@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use futures::TryStreamExt as _;
 use linux::netlink::{Link, dump};
 use linux::nftables::{self, Batch, ElementChanges, Family, TableMonitor};
+use ordered::CollectOrdered;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::link::{InfoData, InfoVxlan, LinkAttribute, LinkInfo};
 use rtnetlink::packet_route::neighbour::{
@@ -73,7 +74,7 @@ impl Vxlan {
     ) -> Result<Option<Failure>, Failure> {
         let link = self.ensure_link(kernel, own).await.map_err(failure)?;
         // Before the interface is up, and so has its socket.
-        let addresses = peers.iter().filter_map(|peer| vxlan_address(own, peer)).collect();
+        let addresses = peers.iter().filter_map(|peer| vxlan_address(own, peer)).collect_set();
         let unfiltered = self.apply_filter(addresses).await.err().map(|error| {
             Failure::warning(
                 format!("VXLAN packets are accepted from any address: {}", error.chain()),

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use linux::netlink::{Address, Link};
 use network::load_balancer::NodeExposure;
+use ordered::StableSort;
 
 use super::{Node, Scope, ServicePort};
 use crate::Config;
@@ -56,7 +57,7 @@ pub fn unlisted_ips(
         _ => Vec::new(),
     };
     addresses.retain(|address| scope.has(address) && !is_listed(address));
-    addresses.sort_unstable();
+    addresses.stable_sort();
     addresses.dedup();
     addresses
 }

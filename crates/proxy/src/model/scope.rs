@@ -1,6 +1,5 @@
 //! The configuration and our Node, as they apply to one IP family.
 
-use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use linux::netlink::IpNet;
@@ -71,9 +70,9 @@ impl<'a> Scope<'a> {
             return None;
         }
         // The node's pod CIDR may be outside the configured cluster CIDRs.
-        let pods = BTreeSet::from_iter(self.cluster_cidrs().into_iter().chain(sources.iter().copied()));
+        let pods = ordered::btree_set(self.cluster_cidrs().into_iter().chain(sources.iter().copied()));
         let is_outermost = |cidr: &&IpNet| !pods.iter().any(|other| other != *cidr && other.contains(*cidr));
-        let mut exempt = BTreeSet::from_iter(pods.iter().filter(is_outermost).copied());
+        let mut exempt = ordered::btree_set(pods.iter().filter(is_outermost).copied());
         exempt.extend(if self.ipv4 { "224.0.0.0/4" } else { "ff00::/8" }.parse::<IpNet>());
         Some((sources, exempt.into_iter().collect()))
     }

@@ -5,6 +5,7 @@ use api::discovery::v1::{Endpoint as ApiEndpoint, EndpointSlice};
 use api::labels::{HEADLESS, SERVICE_NAME};
 use linux::netlink::IpNet;
 use network::Protocol;
+use ordered::CollectOrdered;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -254,7 +255,7 @@ fn endpoints(
             .filter(|p| p.name.as_deref().unwrap_or_default() == name)
             .filter(|p| Protocol::parse(p.protocol.as_deref()) == Some(protocol))
             .filter_map(|p| u16::try_from(p.port?).ok().filter(|n| *n != 0))
-            .collect();
+            .collect_set();
         for endpoint in slice.endpoints.iter().flatten() {
             // All addresses of one endpoint are equivalent, so only the first is used.
             let Some(address) = endpoint.addresses.first().and_then(|a| a.parse::<IpAddr>().ok()) else {

@@ -4,6 +4,7 @@ use super::Layout;
 use super::ruleset::{self, Ruleset, TableName};
 use crate::Check;
 use linux::nftables::{self, Batch, TableMonitor};
+use ordered::CollectOrdered;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -112,7 +113,8 @@ impl Tables {
             return Ok(Check::Unchanged);
         }
         for (name, table) in &applied.tables {
-            let retired = self.retired.keys().filter(|(t, _)| t == name).map(|(_, c)| c.as_str()).collect();
+            let retired =
+                self.retired.keys().filter(|(t, _)| t == name).map(|(_, c)| c.as_str()).collect_set();
             let found = nftables::list_table(name.0, &name.1).await?;
             let version = self.version.as_ref().filter(|(t, _)| t == name);
             let is_intact = found.is_some_and(|mut found| {
@@ -140,7 +142,7 @@ impl Tables {
     /// Deletes the chains that have been unused for `age`, which should be a second or so.
     pub async fn sweep(&mut self, age: Duration) -> linux::Result<()> {
         let due = self.retired.iter().filter(|(_, since)| since.elapsed() >= age);
-        let due: BTreeSet<(TableName, String)> = due.map(|(chain, _)| chain.clone()).collect();
+        let due: BTreeSet<(TableName, String)> = due.map(|(chain, _)| chain.clone()).collect_set();
         if due.is_empty() {
             return Ok(());
         }

@@ -7,7 +7,7 @@
 mod balancer;
 mod relay;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -123,7 +123,7 @@ impl Userspace {
         self.addresses.remove(&scope.ipv4);
         self.open(scope, routes).await?;
         iptables::replace(scope.config, scope.ipv4, &self.rules(scope, routes)).await?;
-        let desired = BTreeSet::from_iter(relays(scope, routes).map(|(key, _)| key));
+        let desired = ordered::btree_set(relays(scope, routes).map(|(key, _)| key));
         self.relays.retain(|key, _| key.0 != scope.ipv4 || desired.contains(key));
         Ok(())
     }
@@ -138,7 +138,7 @@ impl Userspace {
         self.open(scope, new).await?;
         let has_changed =
             iptables::update(scope.ipv4, &self.rules(scope, old), &self.rules(scope, new)).await?;
-        let desired = BTreeSet::from_iter(relays(scope, new).map(|(key, _)| key));
+        let desired = ordered::btree_set(relays(scope, new).map(|(key, _)| key));
         for (key, _) in relays(scope, old).filter(|(key, _)| !desired.contains(key)) {
             self.relays.remove(&key);
         }

@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
+use ordered::CollectOrdered;
 use slab::Slab;
 
 pub use self::count::Count;
@@ -193,7 +194,7 @@ impl Census {
     pub(crate) fn used_keys(&mut self) -> BTreeSet<TopologyKey> {
         self.sweep(0);
         let keys = self.layouts.iter().flat_map(|(_, layout)| layout.nodes.keys.iter().chain([&layout.key]));
-        keys.copied().collect()
+        keys.copied().collect_set()
     }
 
     /// Records that a pod was added to a node (1) or removed (-1).

@@ -12,6 +12,7 @@ use api::core::v1::{Node, Pod};
 use bytes::Bytes;
 use client::{Access, Client, HttpTransport, Informer, Secret, SharedInformers, Transport, TransportError};
 use http_body_util::BodyExt;
+use ordered::{CollectOrdered, StableSort};
 use tree::{Value, json};
 
 pub(crate) use preempt::Candidate;
@@ -176,7 +177,7 @@ impl Extender {
             let score = field(host, "Score").as_i64().unwrap_or(0);
             Some((field(host, "Host").as_str()?.to_owned(), score.saturating_mul(factor)))
         };
-        Ok(response.as_array().into_iter().flatten().filter_map(score).collect())
+        Ok(response.as_array().into_iter().flatten().filter_map(score).collect_map())
     }
 }
 
@@ -196,7 +197,7 @@ impl Extenders {
     }
 
     fn ordered(mut all: Vec<Extender>) -> Extenders {
-        all.sort_by_key(|extender| extender.config.ignorable);
+        all.stable_sort_by_key(|extender| extender.config.ignorable);
         Extenders { all: all.into() }
     }
 

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use ordered::CollectOrdered;
+
 use super::verdicts::{Rejections, Verdict, Verdicts};
 use super::{Code, Rejection};
 use crate::node::NodeId;
@@ -107,12 +109,12 @@ impl Diagnosis {
 
     /// The plugins that rejected the pod. A retry is useful only after an event for one of them.
     pub fn plugins(&self) -> BTreeSet<&'static str> {
-        self.of(|code| code != Code::Pending).chain(self.narrowed.iter().copied()).collect()
+        self.of(|code| code != Code::Pending).chain(self.narrowed.iter().copied()).collect_set()
     }
 
     /// The plugins that are waiting for an operation that they started.
     pub fn pending(&self) -> BTreeSet<&'static str> {
-        self.of(|code| code == Code::Pending).collect()
+        self.of(|code| code == Code::Pending).collect_set()
     }
 
     fn of(&self, which: impl Fn(Code) -> bool) -> impl Iterator<Item = &'static str> {

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use api::policy::v1::PodDisruptionBudget;
 use apimachinery::labels::Selector;
 use client::{Informer, Object, Store};
+use ordered::CollectOrdered;
 
 use crate::pod::PodInfo;
 
@@ -99,7 +100,7 @@ impl Budget {
         Some(Budget {
             selector,
             allowed: status.and_then(|status| status.disruptions_allowed).unwrap_or(0),
-            disrupted: disrupted.into_iter().flat_map(|pods| pods.keys().cloned()).collect(),
+            disrupted: disrupted.into_iter().flat_map(|pods| pods.keys().cloned()).collect_set(),
         })
     }
 }

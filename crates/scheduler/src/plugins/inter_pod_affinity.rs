@@ -13,6 +13,7 @@ use api::meta::v1::LabelSelector;
 use apimachinery::labels::Selector;
 use client::Event;
 use kinds::pod::scheduling::Labels;
+use ordered::CollectOrdered;
 use serde::Deserialize;
 
 use super::plans::Plans;
@@ -129,7 +130,7 @@ fn selection(term: &PodAffinityTerm, namespace: &str) -> Selection {
     let named = term.namespaces.as_deref().unwrap_or_default();
     let own = named.is_empty() && term.namespace_selector.is_none();
     Selection {
-        namespaces: named.iter().cloned().chain(own.then(|| namespace.to_owned())).collect(),
+        namespaces: named.iter().cloned().chain(own.then(|| namespace.to_owned())).collect_set(),
         namespace_selector: selector(term.namespace_selector.as_ref()),
         selector: selector(term.label_selector.as_ref()),
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use api::core::v1::{NodeAffinity as Affinity, NodeSelector, NodeSelectorTerm, PreferredSchedulingTerm};
 use kinds::pod::scheduling::{selector_matches, term_matches};
+use ordered::CollectOrdered;
 use serde::Deserialize;
 
 use crate::cluster::Cluster;
@@ -91,7 +92,7 @@ fn existing(names: BTreeSet<&str>, cluster: &Cluster) -> Vec<NodeId> {
 fn all_named(template: &Template) -> Option<BTreeSet<&str>> {
     let terms = &required_by(template)?.node_selector_terms;
     let names: Vec<BTreeSet<&str>> = terms.iter().map(named).collect::<Option<_>>()?;
-    (!terms.is_empty()).then(|| names.into_iter().flatten().collect())
+    (!terms.is_empty()).then(|| names.into_iter().flatten().collect_set())
 }
 
 fn requires(affinity: Option<&Affinity>, node: &Node) -> bool {
@@ -111,8 +112,8 @@ fn named(term: &NodeSelectorTerm) -> Option<BTreeSet<&str>> {
     let fields = term.match_fields.iter().flatten();
     fields
         .filter(|field| field.key == "metadata.name" && field.operator == "In")
-        .map(|field| field.values.iter().flatten().map(String::as_str).collect::<BTreeSet<_>>())
-        .reduce(|one, other| one.intersection(&other).copied().collect())
+        .map(|field| field.values.iter().flatten().map(String::as_str).collect_set())
+        .reduce(|one, other| one.intersection(&other).copied().collect_set())
 }
 
 impl Plugin for NodeAffinity {

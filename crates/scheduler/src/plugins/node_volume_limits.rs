@@ -8,6 +8,7 @@ use api::core::v1::{PersistentVolume, PersistentVolumeClaim, Volume as Source};
 use api::storage::v1::{CSIDriver, CSINode, StorageClass, VolumeAttachment};
 use client::Informer;
 use kinds::volume_binding::claim_class;
+use ordered::CollectOrdered;
 
 use super::claims;
 use crate::cluster::Cluster;
@@ -155,7 +156,7 @@ impl NodeVolumeLimits {
             Volume::Inline(disk) => CsiVolume::inline(disk),
             _ => None,
         });
-        let mut all: BTreeSet<CsiVolume> = disks.collect();
+        let mut all: BTreeSet<CsiVolume> = disks.collect_set();
         for named in claims::of_pod(pod) {
             let Some(claim) = self.claims.store().get(pod.namespace(), &named.name) else {
                 let reason = format!(
@@ -275,7 +276,9 @@ impl Plugin for NodeVolumeLimits {
         }
         if let (Some(drivers), Ok(new)) = (&self.drivers, &new) {
             let required = |name: &&String| drivers.store().get("", name).is_some_and(|it| is_required(&it));
-            state.set(RequiredDrivers(new.iter().map(|it| &it.driver).filter(required).cloned().collect()));
+            state.set(RequiredDrivers(
+                new.iter().map(|it| &it.driver).filter(required).cloned().collect_set(),
+            ));
         }
         state.set(PodVolumes(Arc::new(new)));
         Ok(PreFilter::All)
@@ -311,7 +314,7 @@ impl Plugin for NodeVolumeLimits {
             return Ok(());
         }
         let there = self.on_node(node, &attachments)?;
-        let names: BTreeSet<&str> = new.iter().map(|volume| volume.driver.as_str()).collect();
+        let names: BTreeSet<&str> = new.iter().map(|volume| volume.driver.as_str()).collect_set();
         for driver in names {
             let same = |other: &&CsiVolume| other.driver == driver;
             let added = new.iter().filter(same).filter(|volume| !there.contains(*volume)).count();

@@ -246,7 +246,7 @@ fn count_all(
     for ((constraint, selector), key) in constraints.into_iter().zip(&keys) {
         let own = i64::from(selector.matches_map(Some(&pod.group.labels)));
         let pods = Pods::Selected(Arc::new(vec![Selection {
-            namespaces: [pod.namespace().to_owned()].into(),
+            namespaces: ordered::btree_set([pod.namespace().to_owned()]),
             namespace_selector: Selector::nothing(),
             // Upstream counts no pods for a selector that matches everything.
             selector: if selector.is_everything() { Selector::nothing() } else { selector },

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use api::core::v1::{PersistentVolumeClaim, Volume as Source};
 use client::Informer;
+use ordered::CollectOrdered;
 
 use super::claims;
 use crate::cluster::Cluster;
@@ -79,7 +80,7 @@ fn conflicts(pod: &PodInfo, other: &PodInfo) -> bool {
 
 /// Several volumes of a pod may name one claim.
 fn distinct(pod: &PodInfo) -> BTreeSet<&str> {
-    claims::named(pod).collect()
+    claims::named(pod).collect_set()
 }
 
 impl ExclusiveClaims {

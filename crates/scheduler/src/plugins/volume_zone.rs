@@ -7,6 +7,7 @@ use api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use api::storage::v1::StorageClass;
 use client::Informer;
 use kinds::volume_binding::claim_class;
+use ordered::CollectOrdered;
 
 use super::claims;
 use crate::cluster::Cluster;
@@ -48,7 +49,7 @@ fn zones(volume: &PersistentVolume) -> Vec<Zones> {
     let labels = volume.metadata.labels.as_ref();
     let of = |label: (&'static str, &'static str)| {
         let values: BTreeSet<String> =
-            labels?.get(label.0)?.split("__").map(|value| value.trim().to_owned()).collect();
+            labels?.get(label.0)?.split("__").map(|value| value.trim().to_owned()).collect_set();
         (!values.contains("")).then_some(Zones { label, values })
     };
     LABELS.into_iter().filter_map(of).collect()

@@ -1,10 +1,10 @@
 //! The binding cycle: after a decision, binds the pod or reports why it failed.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api::core::v1::Pod;
 use client::{EventType, Patch};
+use ordered::StableSort;
 use tokio::time::Instant;
 use tree::json;
 
@@ -138,7 +138,7 @@ impl SchedulerState {
     ) -> Result<(), Rejection> {
         for plugin in profile.at(Point::PreBind) {
             let Some(step) = plugin.pre_bind(&place.state, pod, &place.node) else { continue };
-            let mut lost = self.handle.waiting.add(pod.clone(), BTreeSet::from([plugin.name()]));
+            let mut lost = self.handle.waiting.add(pod.clone(), ordered::btree_set([plugin.name()]));
             let step = async {
                 self.nominate(pod, place).await;
                 let begun = Instant::now();
@@ -165,7 +165,7 @@ impl SchedulerState {
     async fn wait_for_permit(&self, pod: &Arc<PodInfo>, place: &mut Reservation) -> Result<(), Rejection> {
         let Some(mut permit) = place.permit.take() else { return Ok(()) };
         let begun = Instant::now();
-        place.waits.sort_by_key(|(_, longest)| *longest);
+        place.waits.stable_sort_by_key(|(_, longest)| *longest);
         for (plugin, longest) in &place.waits {
             let result = tokio::time::timeout_at(begun + *longest, &mut permit).await;
             if let Ok(result) = result {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use ordered::CollectOrdered;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -280,7 +281,7 @@ impl SchedulerState {
 
     /// Hands a reserved pod over to binding.
     pub(super) fn commit(&self, core: &mut Core, pod: &Arc<PodInfo>, place: Reservation) -> Reservation {
-        let plugins: BTreeSet<&'static str> = place.waits.iter().map(|(plugin, _)| *plugin).collect();
+        let plugins: BTreeSet<&'static str> = place.waits.iter().map(|(plugin, _)| *plugin).collect_set();
         let permit = (!plugins.is_empty()).then(|| self.handle.waiting.add(pod.clone(), plugins));
         self.end_nomination(core, pod, &place.node);
         match permit {
@@ -326,7 +327,7 @@ pub(super) fn post_filter(
 
 /// The plugins whose events can requeue a pod after this rejection.
 pub(super) fn refused_by(rejection: &Rejection) -> RequeueReason {
-    let plugin = BTreeSet::from([rejection.plugin]);
+    let plugin = ordered::btree_set([rejection.plugin]);
     match rejection.code {
         Code::Error => RequeueReason::default(),
         Code::Pending => RequeueReason { pending: plugin, ..RequeueReason::default() },

@@ -7,6 +7,7 @@ use api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use api::dynamic_resources::v1::{DeviceClass, ResourceClaim, ResourceSlice};
 use api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment};
 use client::{Event, Kind};
+use ordered::CollectOrdered;
 use tasks::Tasks;
 use tokio::time::Instant;
 
@@ -37,7 +38,7 @@ impl SchedulerState {
     fn follow_others(self: &Arc<SchedulerState>) {
         let plugins = self.profiles.iter().flat_map(|profile| profile.plugins());
         let subscribed: BTreeSet<Resource> =
-            plugins.flat_map(|plugin| plugin.events()).map(|event| event.resource).collect();
+            plugins.flat_map(|plugin| plugin.events()).map(|event| event.resource).collect_set();
         for resource in subscribed {
             match resource {
                 Resource::PersistentVolume => self.follow_kind::<PersistentVolume>(resource),

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use client::Key;
+use ordered::StableSort;
 
 use super::decide::{Attempt, NextPod, Outcome, Reservation, SchedulingFailure, roll_back};
 use super::gang_preemption::GangPreemption;
@@ -98,7 +99,7 @@ impl SchedulerState {
             queued.filter(|it| it.pod.uid == popped.uid || self.profiles.pre_enqueue(&it.pod).is_ok());
         let mut pods: Vec<_> = ready.map(|queued| core.with_nomination(queued.pod.clone())).collect();
         let age = |pod: &PodInfo| pod.meta.creation_timestamp.as_ref().map(|time| time.0);
-        pods.sort_by(|one, other| (age(one), one.name()).cmp(&(age(other), other.name())));
+        pods.stable_sort_by(|one, other| (age(one), one.name()).cmp(&(age(other), other.name())));
         (pods.len() >= least).then_some(pods)
     }
 

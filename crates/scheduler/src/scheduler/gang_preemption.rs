@@ -4,6 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use ordered::CollectOrdered;
+
 use super::gang::Gang;
 use super::{Core, SchedulerState};
 use crate::cluster::Cluster;
@@ -70,7 +72,7 @@ impl SchedulerState {
         let mut nominated = gang.pods.iter().filter_map(|pod| cluster.find(&pod.nominated_node_name));
         if gang.pods.len() >= gang.missing && nominated.any(|node| has_terminating_victim(node, priority)) {
             let nominations =
-                gang.pods.iter().map(|pod| (pod.uid, pod.nominated_node_name.clone())).collect();
+                gang.pods.iter().map(|pod| (pod.uid, pod.nominated_node_name.clone())).collect_map();
             return GangPreemption {
                 nominations,
                 ..GangPreemption::with_message("ongoing preemption on nominated nodes")
@@ -92,7 +94,8 @@ impl SchedulerState {
         };
         let message = format!("found a placement for podgroup, preempting {} victims", victims.len());
         let mut preemption = GangPreemption::with_message(&message);
-        preemption.nominations = assignments.iter().map(|it| (it.pod.uid, it.node.as_ref().into())).collect();
+        preemption.nominations =
+            assignments.iter().map(|it| (it.pod.uid, it.node.as_ref().into())).collect_map();
         let preemptor = Preemptor { kind: "podgroup", uid: gang.spec.uid.clone(), pod: first.clone() };
         // Without victims no event follows, although the nominations let the next attempt succeed.
         let has_victims = !victims.is_empty();
@@ -130,7 +133,7 @@ impl SchedulerState {
         let mut victims = Vec::new();
         for candidate in candidates {
             candidate.iter().for_each(|pod| pod.put(cluster));
-            let nodes: BTreeSet<&str> = candidate.iter().map(|pod| &*pod.node).collect();
+            let nodes: BTreeSet<&str> = candidate.iter().map(|pod| &*pod.node).collect_set();
             let affected: Vec<&PodOnNode> = assignments
                 .iter()
                 .filter(|assignment| !is_local || nodes.contains(&*assignment.node))

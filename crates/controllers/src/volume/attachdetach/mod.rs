@@ -21,6 +21,7 @@ use api::meta::v1::{DeleteOptions, ObjectMeta};
 use api::storage::v1::{CSIDriver, VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec};
 use client::{Client, Event, EventType, Patch, Recorder, Store, WorkQueue};
 use kinds::volume_binding::annotation;
+use ordered::CollectOrdered;
 use tokio::time::Instant;
 use tree::json;
 
@@ -286,11 +287,11 @@ impl Controller {
             source,
             needs: &needs,
             attachments: &attachments,
-            nodes: &attachments.iter().filter_map(on).collect(),
+            nodes: &attachments.iter().filter_map(on).collect_map(),
             idle: &idle,
             forces: self.forces,
         };
-        let pods: BTreeSet<&str> = pods_by_node.values().flatten().map(|pod| uid(&**pod)).collect();
+        let pods: BTreeSet<&str> = pods_by_node.values().flatten().map(|pod| uid(&**pod)).collect_set();
         self.pacer.pause(&Item::Disk(disk.to_owned()), pods.len() + attachments.len());
         let is_over = |key: &String, _: &mut String| {
             key.rsplit_once(' ').is_some_and(|(of, pod)| of == disk && !pods.contains(pod))

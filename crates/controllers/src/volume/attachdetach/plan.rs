@@ -8,6 +8,7 @@ use api::core::v1::{
     AttachedVolume, CSIPersistentVolumeSource, Node, PersistentVolume, PersistentVolumeClaim,
 };
 use api::storage::v1::VolumeAttachment;
+use ordered::{CollectOrdered, StableSort};
 use sha2::{Digest, Sha256};
 
 use crate::cached_pod::Pod;
@@ -137,7 +138,7 @@ pub(super) enum Step {
 
 pub(super) fn plan(seen: &DiskState) -> Vec<Step> {
     let on = |attachment: &Arc<VolumeAttachment>| attachment.spec.node_name.clone();
-    let attached: BTreeSet<String> = seen.attachments.iter().map(on).collect();
+    let attached: BTreeSet<String> = seen.attachments.iter().map(on).collect_set();
     let mut steps = Vec::new();
     let mut held = false;
     for attachment in seen.attachments {
@@ -226,7 +227,7 @@ pub(super) fn report(
         let disk = volume.as_deref().and_then(super::source).map(unique_name);
         report.attached.extend(disk.map(|name| AttachedVolume { name, device_path: String::new() }));
     }
-    report.attached.sort_by(|a, b| a.name.cmp(&b.name));
+    report.attached.stable_sort_by(|a, b| a.name.cmp(&b.name));
     report
 }
 

@@ -1,6 +1,6 @@
 //! Metrics of volumes and claims, under upstream's names. Most are computed at scrape time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use api::core::v1::{PersistentVolume, PersistentVolumeClaim};
@@ -41,7 +41,7 @@ const OPERATION_TIME: Metric = Metric::bounds(
 pub(super) struct OperationTimer {
     metrics: Metrics,
     /// The plugin and the start of each operation in progress.
-    running: Mutex<BTreeMap<Item, (String, Instant)>>,
+    running: Mutex<HashMap<Item, (String, Instant)>>,
 }
 
 impl OperationTimer {
@@ -49,7 +49,7 @@ impl OperationTimer {
         OperationTimer { metrics, running: Mutex::default() }
     }
 
-    fn running(&self) -> MutexGuard<'_, BTreeMap<Item, (String, Instant)>> {
+    fn running(&self) -> MutexGuard<'_, HashMap<Item, (String, Instant)>> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -1,7 +1,7 @@
 //! The recycler for volumes with the `Recycle` policy. It runs a pod that deletes the volume's content, then
 //! makes the volume available again.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use api::Read;
@@ -29,11 +29,11 @@ const SCRUB: &str =
 /// When recycler pods were last created, by volume and claim UID. A pod's end queues its volume, so without
 /// this, one that fails at once would be recreated at once.
 #[derive(Default)]
-pub(super) struct RecyclerStarts(Mutex<BTreeMap<(String, String), Instant>>);
+pub(super) struct RecyclerStarts(Mutex<HashMap<(String, String), Instant>>);
 
 impl RecyclerStarts {
     /// Those within the last [`RETRY_DELAY`].
-    fn recent(&self) -> MutexGuard<'_, BTreeMap<(String, String), Instant>> {
+    fn recent(&self) -> MutexGuard<'_, HashMap<(String, String), Instant>> {
         let mut starts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         starts.retain(|_, at| at.elapsed() < RETRY_DELAY);
         starts

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use client::{Key, Kind, Store, key_of};
+use ordered::StableSort;
 
 use crate::context::{name, namespace};
 
@@ -38,7 +39,7 @@ impl<K: Kind> WriteCache<K> {
         let mut found: Vec<Arc<K>> = written.iter().filter_map(|key| self.get(key)).collect();
         found.extend(self.store.by_index_any(index, values.into_iter()));
         // The sort is stable, so deduplication keeps the written object.
-        found.sort_by(|a, b| place(&**a).cmp(&place(&**b)));
+        found.stable_sort_by(|a, b| place(&**a).cmp(&place(&**b)));
         found.dedup_by(|a, b| place(&**a) == place(&**b));
         found
     }

@@ -1,6 +1,6 @@
 //! Tracks which pods use which volume, and the conflicts between them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use client::Key;
 
@@ -95,7 +95,7 @@ fn differ(one: &str, other: &str) -> bool {
 pub(super) struct Users {
     /// Each with its driver.
     by_volume: BTreeMap<String, (String, BTreeMap<Key, VolumeUse>)>,
-    by_pod: BTreeMap<Key, BTreeSet<String>>,
+    by_pod: HashMap<Key, BTreeSet<String>>,
 }
 
 impl Users {

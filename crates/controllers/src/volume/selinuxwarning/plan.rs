@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use api::core::v1::{PersistentVolume, SELinuxOptions, SecurityContext, VolumeMount};
+use ordered::CollectOrdered;
 
 use super::conflicts::VolumeUse;
 use crate::cached_pod::{Pod, Volume};
@@ -108,7 +109,7 @@ pub(super) fn uses(
         let options = contexts.iter().filter_map(|context| {
             context.and_then(|context| context.se_linux_options.as_ref()).or(whole_options)
         });
-        let mut labels: BTreeSet<String> = options.map(label).collect();
+        let mut labels: BTreeSet<String> = options.map(label).collect_set();
         if labels.len() > 1 {
             twice.push(volume.name.clone());
             continue;

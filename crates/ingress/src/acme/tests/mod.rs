@@ -50,7 +50,7 @@ impl Fixture {
             server: format!("https://127.0.0.1:{}/directory", ca.port),
             ca_file: Some(ca.files.path().join("ca")),
         };
-        let hosts = BTreeSet::from(["a.example.com".to_owned()]);
+        let hosts = ordered::btree_set(["a.example.com".to_owned()]);
         let spec = CertificateSpec { secret: Key::new("shop", "tls"), hosts, ingresses: Vec::new() };
         Fixture { api: Arc::default(), ca, clock, routing, config, spec }
     }

@@ -14,6 +14,7 @@ use apimachinery::names::is_dns1123_subdomain;
 use go_compat::parse_bool;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use ipnet::IpNet;
+use ordered::CollectOrdered;
 
 use super::{Warning, other_controllers};
 use crate::model::{Canary, CookieAffinity, Cors, Filter, Protocol, RateLimit, Template, Timeouts};
@@ -128,7 +129,7 @@ impl Options {
     pub fn parse(namespace: &str, annotations: &BTreeMap<String, String>) -> Options {
         let own =
             annotations.iter().filter_map(|(key, value)| Some((key.strip_prefix(NGINX)?, value.trim())));
-        let mut reader = Reader { namespace, unread: own.collect(), options: Options::default() };
+        let mut reader = Reader { namespace, unread: own.collect_map(), options: Options::default() };
         reader.routing();
         reader.backend();
         reader.sources();

@@ -22,6 +22,7 @@ use std::sync::Arc;
 
 use api::core::v1::ObjectReference;
 use client::Key;
+use ordered::StableSort;
 use tree::{Value, json};
 
 use super::{References, Warning, is_shared};
@@ -148,13 +149,14 @@ pub fn plan(objects: &Objects, context: &Context<'_>) -> Plan {
     };
     let classes = planner.classes();
     let mut gateways = Vec::from_iter(objects.gateways.iter());
-    gateways.sort_by_key(|gateway| gateway.metadata.created());
-    let mut gateways = BTreeMap::from_iter(gateways.into_iter().filter_map(|gateway| {
+    gateways.stable_sort_by_key(|gateway| gateway.metadata.created());
+    let mut gateways = ordered::btree_map(gateways.into_iter().filter_map(|gateway| {
         let problem = classes.get(gateway.spec.gateway_class_name.as_str())?;
         Some((gateway.metadata.key(), planner.gateway(gateway, problem.clone())))
     }));
     let mut routes = Vec::from_iter(&objects.routes);
-    routes.sort_by_cached_key(|(_, route)| (route.metadata.created(), route.metadata.key().to_string()));
+    routes
+        .stable_sort_by_cached_key(|(_, route)| (route.metadata.created(), route.metadata.key().to_string()));
     for (kind, route) in routes {
         planner.route(*kind, route, &mut gateways);
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use apimachinery::labels::LabelSelector;
 use client::Key;
+use ordered::CollectOrdered;
 use tree::{Value, json};
 
 use super::conditions::{Conditions, Problem, items, list};
@@ -21,7 +22,11 @@ fn intersection<'a>(listener: &'a str, route: &'a [String]) -> BTreeSet<&'a str>
         (true, _) => Some(name.as_str()),
         (false, is_covered) => is_covered.then_some(listener),
     };
-    if route.is_empty() { BTreeSet::from([listener]) } else { route.iter().filter_map(narrower).collect() }
+    if route.is_empty() {
+        ordered::btree_set([listener])
+    } else {
+        route.iter().filter_map(narrower).collect_set()
+    }
 }
 
 impl<'a> Planner<'a> {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use client::Key;
 use http::{HeaderName, HeaderValue, StatusCode};
+use ordered::StableSort;
 use percent_encoding::percent_decode_str;
 use regex::bytes::Regex;
 use tree::Value;
@@ -206,7 +207,7 @@ fn read_options(rule: &Rule, matches: &[Match]) -> Result<(Vec<Filter>, Timeouts
     let mut filters =
         rule.filters.iter().map(|filter| read_filter(filter, matches)).collect::<Result<Vec<_>, _>>()?;
     // A redirect ends the request, and the other filters still apply to its response.
-    filters.sort_by_key(|filter| matches!(filter, Filter::Redirect(_)));
+    filters.stable_sort_by_key(|filter| matches!(filter, Filter::Redirect(_)));
     let mut limits = Vec::new();
     for text in rule.timeouts.values() {
         let nanoseconds = go_compat::parse_duration(text).ok().and_then(|it| u64::try_from(it).ok());

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use api::core::v1::Service;
 use client::{Key, key_of};
+use ordered::StableSort;
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -50,7 +51,7 @@ pub struct TlsPolicies<'a> {
 impl<'a> TlsPolicies<'a> {
     pub fn new(objects: &'a Objects) -> TlsPolicies<'a> {
         let mut all = Vec::from_iter(&objects.tls_policies);
-        all.sort_by_key(|(_, policy)| (policy.metadata.created(), policy.metadata.key()));
+        all.stable_sort_by_key(|(_, policy)| (policy.metadata.created(), policy.metadata.key()));
         let mut policies = TlsPolicies { states: Vec::new(), targets: BTreeMap::new() };
         for (index, (kind, policy)) in all.into_iter().enumerate() {
             let mut state = read(*kind, policy, objects);

@@ -11,6 +11,7 @@ use apimachinery::version::GIT_VERSION;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use go_compat::quote;
+use ordered::CollectOrdered;
 use sha2::{Digest as _, Sha256};
 use tree::{Value, json};
 
@@ -118,7 +119,7 @@ impl<'a> ApplySet<'a> {
     /// Calls `delete` for the members that were not applied, and then records only the applied ones.
     pub fn prune(&self, applied: &AppliedObjects, delete: &mut dyn FnMut(&Item) -> Result<()>) -> Result<()> {
         let (api, selector) = (self.context.api()?, format!("{MEMBER_LABEL}={}", self.id));
-        let (mut obsolete, cluster_scope) = (Vec::new(), BTreeSet::from([String::new()]));
+        let (mut obsolete, cluster_scope) = (Vec::new(), ordered::btree_set([String::new()]));
         for resource in self.recorded.resources.values() {
             for namespace in if resource.namespaced { &self.recorded.namespaces } else { &cluster_scope } {
                 let others = applied.others(api, resource, namespace, &selector);
@@ -162,8 +163,8 @@ impl<'a> ApplySet<'a> {
         let namespaces =
             split(&annotations[NAMESPACES]).chain(resource.namespaced.then_some(namespace.as_str()));
         Ok(Extent {
-            resources: resources.into_iter().map(|resource| (group_kind(&resource), resource)).collect(),
-            namespaces: namespaces.map(str::to_owned).collect(),
+            resources: resources.into_iter().map(|resource| (group_kind(&resource), resource)).collect_map(),
+            namespaces: namespaces.map(str::to_owned).collect_set(),
         })
     }
 

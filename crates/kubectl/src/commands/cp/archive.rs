@@ -8,6 +8,7 @@ use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::Path;
 
 use nix::unistd::{Group, User};
+use ordered::StableSort;
 use tar::{Builder, Header};
 
 use super::path_error;
@@ -51,7 +52,7 @@ impl<W: Write> Archiver<W> {
             let children =
                 fs::read_dir(path).and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect());
             let mut children: Vec<_> = children.map_err(path_error("open", path))?;
-            children.sort();
+            children.stable_sort();
             if !children.is_empty() {
                 return children
                     .iter()

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use apimachinery::names::is_env_var_name;
 use go_compat::quote;
+use ordered::StableSort;
 use sha2::{Digest, Sha256};
 use tree::Value;
 
@@ -80,7 +81,7 @@ pub fn from_files(sources: &[String]) -> Result<Entries> {
             .and_then(Iterator::collect)
             .map_err(|e| error!("error listing files in {path}: open {path}: {}", os_message(&e)))?;
         files.retain(|file: &fs::DirEntry| file.file_type().is_ok_and(|it| it.is_file()));
-        files.sort_by_key(fs::DirEntry::file_name);
+        files.stable_sort_by_key(fs::DirEntry::file_name);
         for file in files {
             entries.push((file.file_name().to_string_lossy().into_owned(), read(&file.path())?));
         }

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use ordered::StableSort;
 use tree::Value;
 
 use crate::Result;
@@ -28,7 +29,7 @@ impl ClaimUsers {
             let name = self.by_uid.get(owner["uid"].text()).map(String::as_str);
             names.extend(name.filter(|name| !names.contains(name)));
         }
-        names.sort_unstable();
+        names.stable_sort();
         Ok(names)
     }
 

@@ -1,6 +1,7 @@
 //! Selects the events of an object, and shows them at the end of its description.
 
 use apimachinery::fields::escape;
+use ordered::StableSort;
 use tree::Value;
 
 use super::description::Description;
@@ -32,7 +33,7 @@ pub fn describe(out: &mut Description, mut events: Vec<Value>) {
     if events.is_empty() {
         return out.push("Events:\t<none>");
     }
-    events.sort_by_cached_key(|event| timestamp(&event["lastTimestamp"]));
+    events.stable_sort_by_cached_key(|event| timestamp(&event["lastTimestamp"]));
     out.push("Events:\n  Type\tReason\tAge\tFrom\tMessage\n  ----\t------\t----\t----\t-------");
     for event in &events {
         let first = out.filled(

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ordered::CollectOrdered;
 use tree::Value;
 
 use super::description::{ANNOTATIONS, Description, LABELS, NAME, NAMESPACE};
@@ -21,14 +22,14 @@ pub type BackendServices<'a> = BTreeMap<&'a str, crate::Result<BackendService>>;
 pub fn service_names(ingress: &Value) -> BTreeSet<&str> {
     let paths = ingress["spec"]["rules"].items().iter().flat_map(|rule| rule["http"]["paths"].items());
     let backends = paths.map(|path| &path["backend"]).chain([&ingress["spec"]["defaultBackend"]]);
-    backends.filter_map(|backend| backend["service"]["name"].as_str()).collect()
+    backends.filter_map(|backend| backend["service"]["name"].as_str()).collect_set()
 }
 
 pub fn describe(out: &mut Description, ingress: &Value, services: &BackendServices) {
     let spec = &ingress["spec"];
     out.lines(ingress, &[NAME, LABELS, NAMESPACE]);
     let addresses = ingress["status"]["loadBalancer"]["ingress"].items().iter().map(balancer_address);
-    let addresses: BTreeSet<_> = addresses.filter(|address| !address.is_empty()).collect();
+    let addresses: BTreeSet<_> = addresses.filter(|address| !address.is_empty()).collect_set();
     out.push(format_args!("Address:\t{}", join(addresses, ",")));
     out.line(spec, "Ingress Class:\t{ingressClassName|<none>}");
     let default =

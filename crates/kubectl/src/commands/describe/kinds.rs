@@ -6,6 +6,7 @@ use apimachinery::labels::Selector;
 use apimachinery::status::reason;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use ordered::CollectOrdered;
 use tree::Value;
 
 use super::claim_users::ClaimUsers;
@@ -177,7 +178,7 @@ impl Describer<'_> {
             let service = self.get(&Resource::builtin("v1", "services"), object.namespace(), name)?;
             Ok(BackendService { service, slices })
         };
-        ingress::service_names(object).into_iter().map(|name| (name, fetch(name))).collect()
+        ingress::service_names(object).into_iter().map(|name| (name, fetch(name))).collect_map()
     }
 
     fn node_context(&self, name: &str) -> Result<NodeContext> {

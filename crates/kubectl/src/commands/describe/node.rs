@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ordered::{CollectOrdered, StableSort};
 use tree::Value;
 
 use super::allocation;
@@ -24,7 +25,7 @@ pub fn describe(out: &mut Description, node: &Value, context: &NodeContext) {
     out.push(format_args!("Roles:\t{}", or_none(join(roles(&node["metadata"]["labels"]), ","))));
     out.lines(node, &[LABELS, ANNOTATIONS, CREATED]);
     let mut taints: Vec<_> = spec["taints"].items().iter().collect();
-    taints.sort_by_key(|taint| (taint["effect"].text(), taint["key"].text()));
+    taints.stable_sort_by_key(|taint| (taint["effect"].text(), taint["key"].text()));
     let taints = taints
         .iter()
         .map(|taint| ["{key}", "={value?}", ":{effect}"].map(|part| out.filled(taint, part)).concat());
@@ -86,7 +87,7 @@ fn roles(labels: &Value) -> BTreeSet<&str> {
         "kubernetes.io/role" => value.as_str(),
         _ => key.strip_prefix("node-role.kubernetes.io/"),
     });
-    roles.filter(|role| !role.is_empty()).collect()
+    roles.filter(|role| !role.is_empty()).collect_set()
 }
 
 fn device_pools(out: &mut Description, resource_slices: &[Value]) {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use apimachinery::quantity::Quantity;
+use ordered::{CollectOrdered, StableSort};
 use tree::Value;
 
 use super::description::{ANNOTATIONS, Description, INLINE_ANNOTATIONS, LABELS, NAME, NAMESPACE};
@@ -89,7 +90,7 @@ pub fn resource_quota(out: &mut Description, quota: &Value) {
 
 fn scopes(out: &mut Description, indent: &str, note_indent: &str, quota: &Value) {
     let mut scopes: Vec<_> = quota["spec"]["scopes"].items().iter().map(Value::text).collect();
-    scopes.sort_unstable();
+    scopes.stable_sort();
     if !scopes.is_empty() {
         out.push(format_args!("{indent}Scopes:\t{}", scopes.join(", ")));
     }
@@ -131,7 +132,7 @@ fn limits(out: &mut Description, indent: &str, ranges: &[Value]) {
     ));
     for limit in ranges.iter().flat_map(|range| range["spec"]["limits"].items()) {
         let resources: BTreeSet<_> =
-            COLUMNS.iter().flat_map(|column| limit[*column].entries()).map(|(name, _)| name).collect();
+            COLUMNS.iter().flat_map(|column| limit[*column].entries()).map(|(name, _)| name).collect_set();
         for resource in resources {
             let cells = COLUMNS.map(|column| limit[column][resource].as_str().unwrap_or("-"));
             out.push(format_args!("{indent}{}\t{resource}\t{}", limit["type"].text(), join(cells, "\t")));

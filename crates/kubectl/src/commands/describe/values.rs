@@ -5,6 +5,7 @@ use std::fmt::Display;
 use apimachinery::quantity::Quantity;
 use base64::Engine;
 use jiff::Timestamp;
+use ordered::StableSort;
 use tree::Value;
 
 use crate::last_applied::ANNOTATION as LAST_APPLIED;
@@ -16,7 +17,7 @@ pub const MAX_ANNOTATION_LENGTH: usize = 140;
 /// The elements of a list, sorted by one of their text fields.
 pub fn sorted_by<'a>(list: &'a Value, field: &str) -> Vec<&'a Value> {
     let mut sorted: Vec<_> = list.items().iter().collect();
-    sorted.sort_by_key(|item| item[field].text());
+    sorted.stable_sort_by_key(|item| item[field].text());
     sorted
 }
 

@@ -1,6 +1,7 @@
 //! Describes the kinds that create pods.
 
 use apimachinery::time::human_duration;
+use ordered::StableSort;
 use tree::Value;
 
 use super::description::{
@@ -72,7 +73,7 @@ fn old_and_new<'a>(deployment: &Value, replica_sets: &'a [Value]) -> (Vec<&'a Va
         template
     };
     let mut sets: Vec<_> = replica_sets.iter().filter(|set| is_controlled_by(set, deployment)).collect();
-    sets.sort_by_key(|set| (timestamp(&set["metadata"]["creationTimestamp"]), set.name()));
+    sets.stable_sort_by_key(|set| (timestamp(&set["metadata"]["creationTimestamp"]), set.name()));
     let desired = template_without_hash(deployment);
     let new =
         sets.iter().position(|set| template_without_hash(set) == desired).map(|index| sets.remove(index));

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use apimachinery::codec::yaml;
 use apimachinery::status::reason;
+use ordered::StableSort;
 use tree::Value;
 
 use self::program::Directories;
@@ -138,7 +139,7 @@ fn map_concurrently<T: Send>(
             .flat_map(|worker| worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
             .collect()
     });
-    results.sort_by_key(|(position, _)| *position);
+    results.stable_sort_by_key(|(position, _)| *position);
     results.into_iter().map(|(_, result)| result).collect()
 }
 

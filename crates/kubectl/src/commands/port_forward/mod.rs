@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use client::Wire;
+use futures::FutureExt as _;
 use futures::StreamExt as _;
 use futures::stream::{self, FuturesUnordered};
 use go_compat::quote;
@@ -97,7 +98,7 @@ async fn connect(api: &Api, request: &Request) -> Result<Box<dyn Wire>> {
     {
         Connection::WebSocket(server) => {
             let (near, far) = tokio::io::duplex(TUNNEL_BUFFER_BYTES);
-            tokio::spawn(tunnel::connect(server, far));
+            tokio::spawn(tunnel::connect(server, far).boxed());
             Ok(Box::new(near))
         }
         Connection::Spdy(server) => match server.protocol.as_deref().unwrap_or_default() {

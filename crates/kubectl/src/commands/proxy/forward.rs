@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Access, Body, BoxError, Dial, HttpTransport, Transport as _, Wire, empty_body};
+use futures::FutureExt as _;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, Version, header};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -82,11 +83,12 @@ impl Backend {
             return Ok(response);
         };
         let server = hyper::upgrade::on(&mut response);
-        tokio::spawn(async move {
+        let relay = async move {
             if let (Ok(client), Ok(server)) = tokio::join!(client, server) {
                 streaming::splice::serve(TokioIo::new(client), TokioIo::new(server)).await;
             }
-        });
+        };
+        tokio::spawn(relay.boxed());
         Ok(response.map(|_| empty_body()))
     }
 }

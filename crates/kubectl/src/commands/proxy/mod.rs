@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use client::{Body, Wire};
+use futures::FutureExt as _;
 use http::{Request, Response, StatusCode, header};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -97,7 +98,9 @@ fn run(context: &Context, args: &Args) -> Result<()> {
         output::flush();
         loop {
             match listener.accept().await {
-                Ok((connection, peer)) => drop(tokio::spawn(Arc::clone(&proxy).serve(connection, peer))),
+                Ok((connection, peer)) => {
+                    drop(tokio::spawn(Arc::clone(&proxy).serve(connection, peer).boxed()))
+                }
                 Err(why) => {
                     log::warning(&format!("error accepting a connection: {}", os_message(&why)));
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;

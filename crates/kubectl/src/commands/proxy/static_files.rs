@@ -14,6 +14,7 @@ use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use jiff::Timestamp;
 use jiff::fmt::rfc2822;
+use ordered::StableSort;
 
 use super::response::{redirect, respond, text_error};
 
@@ -61,7 +62,7 @@ fn list(directory: &Path) -> io::Result<Response<Body>> {
         let entry = entry?;
         entries.push((entry.file_name().to_string_lossy().into_owned(), entry.file_type()?.is_dir()));
     }
-    entries.sort();
+    entries.stable_sort();
     let mut page =
         "<!doctype html>\n<meta name=\"viewport\" content=\"width=device-width\">\n<pre>\n".to_owned();
     for (name, is_directory) in entries {

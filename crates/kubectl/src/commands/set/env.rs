@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use go_compat::quote;
+use ordered::CollectOrdered;
 use tree::{Value, json};
 
 use super::containers::{self, CONTAINERS};
@@ -83,7 +84,7 @@ impl Changes {
                 fail!("'{}' already has a value ({value}), and --overwrite is false", new["name"].text());
             }
         }
-        let mut finished: BTreeSet<&str> = self.remove.iter().map(String::as_str).collect();
+        let mut finished: BTreeSet<&str> = self.remove.iter().map(String::as_str).collect_set();
         let mut variables = Vec::new();
         for variable in existing.iter().chain(&self.set) {
             let name = variable["name"].text();
@@ -226,7 +227,7 @@ fn list(context: &Context, args: &Args, object: &Value, containers: &[Value]) {
         let failures: BTreeSet<String> = names_by_error
             .into_iter()
             .map(|(error, names)| format!("{}: {error}", Vec::from_iter(names).join(", ")))
-            .collect();
+            .collect_set();
         failures.iter().for_each(|failure| errln!("error retrieving reference for {failure}"));
     }
 }

@@ -1,7 +1,5 @@
 //! `kubectl set subject`.
 
-use std::collections::BTreeSet;
-
 use super::{Unchanged, Updater, typed_items};
 use crate::cli::{Args, Command};
 use crate::commands::create::{SUBJECT_FLAGS, subjects};
@@ -26,7 +24,7 @@ pub static COMMAND: Command = Command {
 fn run(context: &Context, args: &Args) -> Result<()> {
     let updater = Updater::new(context, args, "subjects updated")?;
     let items = typed_items(&updater.query(&args.positional)?)?;
-    let sorted = |flag: &str| BTreeSet::from_iter(args.list(flag)).into_iter().collect();
+    let sorted = |flag: &str| ordered::btree_set(args.list(flag)).into_iter().collect();
     let desired = subjects(sorted, context.namespace()?)?;
     if desired.is_empty() {
         fail!("you must specify at least one value of user, group or serviceaccount");

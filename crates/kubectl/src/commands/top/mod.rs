@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 
 use apimachinery::labels::Selector;
 use apimachinery::quantity::Quantity;
+use ordered::StableSort;
 use tree::Value;
 
 use crate::cli::{Args, Command, Flag};
@@ -100,9 +101,9 @@ impl<'a> Options<'a> {
         names: fn(&'v Value) -> [&'v str; 2],
     ) {
         match self.sort_by {
-            "" => items.sort_by_key(|item| names(item)),
-            "cpu" => items.sort_by_cached_key(|item| Reverse(usage(item, "cpu").milli_value())),
-            resource => items.sort_by_cached_key(|item| Reverse(usage(item, resource).value())),
+            "" => items.stable_sort_by_key(|item| names(item)),
+            "cpu" => items.stable_sort_by_cached_key(|item| Reverse(usage(item, "cpu").milli_value())),
+            resource => items.stable_sort_by_cached_key(|item| Reverse(usage(item, resource).value())),
         }
     }
 }

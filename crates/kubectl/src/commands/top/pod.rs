@@ -1,7 +1,5 @@
 //! `kubectl top pod`.
 
-use std::collections::BTreeSet;
-
 use apimachinery::quantity::Quantity;
 use apimachinery::time::timestamp;
 use jiff::{SignedDuration, Timestamp};
@@ -52,7 +50,7 @@ fn run(context: &Context, args: &Args) -> Result<()> {
     let mut metrics = options.read_metrics(context, "pods", scope)?;
     if !metrics.is_empty() && !options.list_options.field_selector.is_empty() {
         let pods = options.read(context, &pods, scope)?;
-        let selected = BTreeSet::from_iter(pods.iter().map(|pod| (pod.namespace(), pod.name())));
+        let selected = ordered::btree_set(pods.iter().map(|pod| (pod.namespace(), pod.name())));
         metrics.retain(|pod| selected.contains(&(pod.namespace(), pod.name())));
     }
     if metrics.is_empty() {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use ordered::CollectOrdered;
 use serde::{Deserialize, Serialize};
 
 use super::policy::{Assignments, PodCpus};
@@ -49,9 +50,9 @@ fn decode(bytes: &[u8]) -> Result<Assignments, String> {
         return Err("the checksum is wrong".into());
     }
     let pod = |containers: BTreeMap<String, String>| -> Result<PodCpus, String> {
-        containers.into_iter().map(|(name, list)| Ok((name, set::parse(&list)?))).collect()
+        containers.into_iter().map(|(name, list)| Ok((name, set::parse(&list)?))).try_collect_map()
     };
-    stored.entries.into_iter().map(|(uid, containers)| Ok((uid, pod(containers)?))).collect()
+    stored.entries.into_iter().map(|(uid, containers)| Ok((uid, pod(containers)?))).try_collect_map()
 }
 
 pub fn read(path: &Path) -> Result<Assignments, String> {
@@ -65,11 +66,12 @@ pub fn read(path: &Path) -> Result<Assignments, String> {
 }
 
 pub fn write(path: &Path, pool: &CpuSet, assignments: &Assignments) -> Result<(), String> {
-    let lists = |pod: &PodCpus| pod.iter().map(|(name, cpus)| (name.clone(), set::format(cpus))).collect();
+    let lists =
+        |pod: &PodCpus| pod.iter().map(|(name, cpus)| (name.clone(), set::format(cpus))).collect_map();
     let mut checkpoint = Checkpoint {
         policy_name: "static".into(),
         default_cpu_set: set::format(pool),
-        entries: assignments.iter().map(|(uid, pod)| (uid.clone(), lists(pod))).collect(),
+        entries: assignments.iter().map(|(uid, pod)| (uid.clone(), lists(pod))).collect_map(),
         checksum: 0,
     };
     checkpoint.checksum = checkpoint.checksum(TYPE_NAMES[0]);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use api::core::v1::{Container, Pod};
+use ordered::CollectOrdered;
 
 use super::set::{self, CpuSet};
 use super::settings::CpuManagerSettings;
@@ -28,7 +29,7 @@ pub struct StaticPolicy {
 }
 
 fn union<'a>(pods: impl IntoIterator<Item = &'a PodCpus>) -> CpuSet {
-    pods.into_iter().flat_map(BTreeMap::values).flatten().copied().collect()
+    pods.into_iter().flat_map(BTreeMap::values).flatten().copied().collect_set()
 }
 
 impl StaticPolicy {
@@ -162,7 +163,7 @@ impl Draft for CpuDraft<'_> {
         let is_aligned = |cpu: &u32| affinity.is_none_or(|nodes| nodes.overlaps(topology.numa_node(*cpu)));
         for aligned in [true, false] {
             for pool in [&self.reusable, &self.free] {
-                let candidates = pool.iter().copied().filter(|cpu| is_aligned(cpu) == aligned).collect();
+                let candidates = pool.iter().copied().filter(|cpu| is_aligned(cpu) == aligned).collect_set();
                 cpus.extend(topology.take(&candidates, count - cpus.len()));
             }
         }

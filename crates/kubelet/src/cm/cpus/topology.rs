@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use ordered::{CollectOrdered, StableSort};
+
 use super::set::{self, CpuSet};
 use crate::cm::numa::hints::Nodes;
 
@@ -51,11 +53,11 @@ impl Topology {
                 entries.find_map(|entry| entry.file_name().to_str()?.strip_prefix("node")?.parse().ok());
             Ok((cpu, [socket, node.unwrap_or_default(), siblings.first().copied().unwrap_or(cpu).into()]))
         };
-        online(devices)?.into_iter().map(groups).collect::<Result<_, _>>().map(Topology::new)
+        online(devices)?.into_iter().map(groups).try_collect_map().map(Topology::new)
     }
 
     pub fn all(&self) -> CpuSet {
-        self.cpus.keys().copied().collect()
+        self.cpus.keys().copied().collect_set()
     }
 
     pub fn numa_node(&self, cpu: u32) -> Nodes {
@@ -68,12 +70,12 @@ impl Topology {
 
     fn group_of(&self, cpu: u32, level: usize) -> CpuSet {
         let group = self.cpus.get(&cpu).map(|groups| groups[level]);
-        self.cpus.iter().filter(|(_, groups)| Some(groups[level]) == group).map(|(cpu, _)| *cpu).collect()
+        self.cpus.iter().filter(|(_, groups)| Some(groups[level]) == group).map(|(cpu, _)| *cpu).collect_set()
     }
 
     /// The CPUs of the cores that are entirely in `free`.
     pub fn whole_cores(&self, free: &CpuSet) -> CpuSet {
-        free.iter().copied().filter(|cpu| self.group_of(*cpu, CORE).is_subset(free)).collect()
+        free.iter().copied().filter(|cpu| self.group_of(*cpu, CORE).is_subset(free)).collect_set()
     }
 
     /// The fullest groups come first at every level, so that the empty ones stay whole for larger requests.
@@ -81,7 +83,7 @@ impl Topology {
         let groups = || free.iter().filter_map(|cpu| self.cpus.get(cpu));
         let free_in = [0, 1, CORE].map(|level| sizes(groups(), level));
         let mut order: Vec<u32> = free.iter().copied().collect();
-        order.sort_by_key(|cpu| {
+        order.stable_sort_by_key(|cpu| {
             self.cpus.get(cpu).map(|of| [0, 1, CORE].map(|level| (free_in[level][&of[level]], of[level])))
         });
         order

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use ordered::CollectOrdered;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -37,7 +38,7 @@ struct StoredBlock {
 
 fn convert<A, B>(entries: &Entries<A>, block: impl Fn(&A) -> B) -> Entries<B> {
     let container = |(name, blocks): (&String, &Vec<A>)| (name.clone(), blocks.iter().map(&block).collect());
-    entries.iter().map(|(uid, pod)| (uid.clone(), pod.iter().map(container).collect())).collect()
+    entries.iter().map(|(uid, pod)| (uid.clone(), pod.iter().map(container).collect_map())).collect_map()
 }
 
 pub fn read(path: &Path) -> Result<Assignments, String> {

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use api::core::v1::{Container, Pod};
+use ordered::CollectOrdered;
 
 use crate::cm::hugepages::RESOURCE_PREFIX;
 use crate::cm::numa::hints::{self, Hint, Nodes};
@@ -71,9 +72,9 @@ impl MemoryPolicy {
                     if name == "memory" { (*reserved.get(id).unwrap_or(&0), huge) } else { (0, 0) };
                 (name.clone(), Pool { total, reserved, allocatable: (total - reserved - huge).max(0) })
             };
-            (*id, node.capacity.iter().map(pool).collect())
+            (*id, node.capacity.iter().map(pool).collect_map())
         });
-        Ok(MemoryPolicy { pools: pools.collect() })
+        Ok(MemoryPolicy { pools: pools.collect_map() })
     }
 
     fn allocatable(&self, nodes: Nodes, resource: &str) -> i64 {
@@ -134,7 +135,7 @@ impl MemoryDraft<'_> {
             .flat_map(BTreeMap::keys)
             .filter(|name| *name == "memory" || name.starts_with(RESOURCE_PREFIX));
         let amounts = names.map(|name| (name.clone(), scope.amount(&|it| resources::request(it, name))));
-        amounts.filter(|(_, bytes)| *bytes > 0).collect()
+        amounts.filter(|(_, bytes)| *bytes > 0).collect_map()
     }
 
     /// All blocks, each with whether a later container of this pod can reuse it.

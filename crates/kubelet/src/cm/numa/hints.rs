@@ -1,6 +1,6 @@
 //! The sets of NUMA nodes that could provide a resource, and the choice among them for several resources. Pure.
 
-use std::collections::BTreeSet;
+use ordered::{CollectOrdered, StableSort};
 
 use super::machine::NumaMachine;
 use super::settings::{Policy, TopologySettings};
@@ -38,7 +38,7 @@ impl Nodes {
     fn subsets(self) -> Vec<Nodes> {
         let bits = std::iter::successors(Some(self.0), |bits| Some(bits.checked_sub(1)? & self.0));
         let mut all = Vec::from_iter(bits.filter(|bits| *bits != 0).map(Nodes));
-        all.sort_by_key(|nodes| (nodes.count(), *nodes));
+        all.stable_sort_by_key(|nodes| (nodes.count(), *nodes));
         all
     }
 }
@@ -94,7 +94,7 @@ pub fn merge(
     let preferred = resources.iter().map(|hints| {
         let allowed =
             hints.iter().filter(|hint| hint.is_preferred && (!is_single || hint.nodes.count() == 1));
-        BTreeSet::from_iter(allowed.map(|hint| hint.nodes))
+        ordered::btree_set(allowed.map(|hint| hint.nodes))
     });
     let by_all = preferred.reduce(|a, b| &a & &b).into_iter().flatten();
     let best = by_all.min_by_key(|nodes| (nodes.count(), distance(*nodes), *nodes));
@@ -104,10 +104,10 @@ pub fn merge(
     // Otherwise the nodes that one hint of each resource has in common, and as many as the largest request needs.
     resources.retain(|hints| !hints.is_empty());
     let needed = resources.iter().map(|hints| hints[0].nodes.count()).max().unwrap_or_default();
-    let common = resources.iter().fold(BTreeSet::from([machine.all()]), |common, hints| {
+    let common = resources.iter().fold(ordered::btree_set([machine.all()]), |common, hints| {
         let with =
             |nodes: Nodes| hints.iter().take(MAX_COMBINED).map(move |hint| Nodes(nodes.0 & hint.nodes.0));
-        common.into_iter().flat_map(with).filter(|nodes| nodes.count() > 0).collect()
+        common.into_iter().flat_map(with).filter(|nodes| nodes.count() > 0).collect_set()
     });
     let rank = |it: &Nodes| (it.count() > needed, it.count().abs_diff(needed), distance(*it), *it);
     Some(common.into_iter().min_by_key(rank).unwrap_or(machine.all()))

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use ordered::CollectOrdered;
+
 use super::hints::Nodes;
 use crate::cm::cpus::set;
 use crate::cm::hugepages::HugePages;
@@ -28,14 +30,15 @@ impl NumaMachine {
             std::fs::read_to_string(path).map_err(|e| format!("reading {}: {e}", path.display()))
         };
         let node = |memory: i64, pools: &Path, distances| {
-            let capacity = HugePages::read(pools).capacity().chain([("memory".to_owned(), memory)]).collect();
+            let capacity =
+                HugePages::read(pools).capacity().chain([("memory".to_owned(), memory)]).collect_map();
             NumaNode { capacity, distances }
         };
         // A kernel without NUMA has one node.
         if !directory.exists() {
             let memory = linux::sysinfo::memory().map_err(|error| error.chain())?.total.cast_signed();
             let only = node(memory, Path::new(crate::cm::hugepages::POOLS), BTreeMap::new());
-            return Ok(NumaMachine([(0, only)].into()));
+            return Ok(NumaMachine(ordered::btree_map([(0, only)])));
         }
         let ids = Vec::from_iter(set::parse(&read(&directory.join("online"))?)?.into_iter().map(i64::from));
         if ids.len() > max_nodes || Nodes::of(ids.clone()).ids().count() < ids.len() {
@@ -52,7 +55,7 @@ impl NumaMachine {
             let kib: i64 =
                 kib.and_then(|it| it.parse().ok()).ok_or(format!("{} has no MemTotal", own.display()))?;
             let distances = ids.iter().copied().zip(distances.split_whitespace().flat_map(str::parse));
-            nodes.insert(*id, node(kib * 1024, &own.join("hugepages"), distances.collect()));
+            nodes.insert(*id, node(kib * 1024, &own.join("hugepages"), distances.collect_map()));
         }
         Ok(NumaMachine(nodes))
     }

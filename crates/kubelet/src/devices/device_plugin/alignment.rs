@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use api::core::v1::{Container, Pod};
+use ordered::StableSort;
 
 use super::plan::{self, Allocation, DeviceRequest, NO_NUMA_NODE, Resource, State};
 use crate::cm::numa::hints::{Hint, Nodes, Units};
@@ -24,7 +25,7 @@ impl Resource {
             *free = aligned;
         } else {
             taken.extend(aligned);
-            free.sort_by_key(|id| self.nodes_of(id).count() == 0);
+            free.stable_sort_by_key(|id| self.nodes_of(id).count() == 0);
         }
     }
 }
@@ -89,7 +90,10 @@ impl Draft for DeviceDraft<'_> {
                 pod: spec::uid(self.pod).to_owned(),
                 container: container.name.clone(),
                 resource: request.resource.clone(),
-                devices: [(NO_NUMA_NODE, plan::choose(request.count, &taken, &free, &[]))].into(),
+                devices: ordered::btree_map([(
+                    NO_NUMA_NODE,
+                    plan::choose(request.count, &taken, &free, &[]),
+                )]),
                 ..Allocation::default()
             });
         }

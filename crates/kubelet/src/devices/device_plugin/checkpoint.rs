@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use ordered::CollectOrdered;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -84,7 +85,7 @@ pub fn encode(state: &State) -> serde_json::Result<String> {
             .resources
             .iter()
             .map(|(name, resource)| (name.clone(), healthy(resource)))
-            .collect(),
+            .collect_map(),
     };
     serde_json::to_string(&Checkpoint { checksum: checksum(&data), data })
 }
@@ -110,12 +111,12 @@ pub fn decode(bytes: &[u8], now: Instant) -> Result<State, String> {
         devices: ids
             .into_iter()
             .map(|id| (id, Device { is_healthy: true, numa_nodes: vec![NO_NUMA_NODE] }))
-            .collect(),
+            .collect_map(),
         connection: Connection::Pending(now),
         skips_pre_start: false,
     };
     Ok(State {
-        resources: data.registered_devices.into_iter().map(|(name, ids)| (name, resource(ids))).collect(),
+        resources: data.registered_devices.into_iter().map(|(name, ids)| (name, resource(ids))).collect_map(),
         allocations: data
             .pod_device_entries
             .into_iter()

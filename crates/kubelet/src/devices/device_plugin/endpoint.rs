@@ -6,6 +6,7 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ordered::CollectOrdered;
 use plugin_api::devices::device_plugin::device_plugin_client::DevicePluginClient;
 use plugin_api::devices::device_plugin::registration_server::{Registration, RegistrationServer};
 use plugin_api::devices::device_plugin::{self as v1beta1, DevicePluginOptions, Empty, RegisterRequest};
@@ -176,7 +177,7 @@ fn devices(resource: &str, list: Vec<v1beta1::Device>) -> BTreeMap<String, Devic
         }
         (device.id, Device { is_healthy: device.health == "Healthy", numa_nodes })
     };
-    valid.into_iter().map(device).collect()
+    valid.into_iter().map(device).collect_map()
 }
 
 /// Stores a plugin's devices, or with `None` that it is gone. A plugin that was replaced changes nothing.

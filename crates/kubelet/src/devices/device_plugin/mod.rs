@@ -17,6 +17,7 @@ use std::time::Duration;
 use api::core::v1::{Container, NodeStatus, Pod, ResourceHealth, ResourceStatus};
 use api::resource::Quantity;
 use cri::v1;
+use ordered::CollectOrdered;
 use plugin_api::devices::device_plugin::{
     AllocateRequest, ContainerAllocateRequest, ContainerPreferredAllocationRequest, PreStartContainerRequest,
     PreferredAllocationRequest,
@@ -119,7 +120,7 @@ impl Manager {
 
     /// The UIDs of the pods that have devices.
     pub fn pods(&self) -> BTreeSet<String> {
-        lock(&self.state).allocations.iter().map(|allocation| allocation.pod.clone()).collect()
+        lock(&self.state).allocations.iter().map(|allocation| allocation.pod.clone()).collect_set()
     }
 
     pub fn has_unconfirmed(&self, uid: &str) -> bool {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use api::core::v1::Pod;
 use kinds::core::resources::is_extended;
+use ordered::CollectOrdered;
 use plugin_api::devices::device_plugin::ContainerAllocateResponse;
 use tokio::time::Instant;
 
@@ -97,7 +98,7 @@ pub struct Allocation {
 
 impl Allocation {
     pub fn ids(&self) -> BTreeSet<&String> {
-        self.devices.values().flatten().collect()
+        self.devices.values().flatten().collect_set()
     }
 }
 
@@ -164,7 +165,7 @@ impl State {
             .iter()
             .filter(|a| a.resource == resource && by(a))
             .flat_map(Allocation::ids)
-            .collect()
+            .collect_set()
     }
 
     /// The devices that the pod's next container can reuse, and those that are free.
@@ -204,7 +205,7 @@ impl State {
         if resource.downtime(now).is_some_and(|downtime| downtime <= timeout) {
             return Plan::Wait(format!("the device plugin of {name} has not registered"));
         }
-        let healthy = BTreeSet::from_iter(resource.healthy().map(|(id, _)| id));
+        let healthy = ordered::btree_set(resource.healthy().map(|(id, _)| id));
         if healthy.is_empty() || resource.connection != Connection::Open {
             return Plan::Reject(format!(
                 "no healthy devices present; cannot allocate unhealthy devices {name}"
@@ -243,7 +244,7 @@ pub fn too_few(resource: &str, needed: usize, available: usize) -> String {
 
 /// Picks `count` devices. The plugin's preference counts only as far as the devices are free.
 pub fn choose(count: usize, reused: &[String], free: &[String], preferred: &[String]) -> Vec<String> {
-    let is_free = BTreeSet::from_iter(free);
+    let is_free = ordered::btree_set(free);
     let candidates = reused.iter().chain(preferred.iter().filter(|id| is_free.contains(id))).chain(free);
     let mut seen = BTreeSet::new();
     candidates.filter(|id| seen.insert(*id)).take(count).cloned().collect()

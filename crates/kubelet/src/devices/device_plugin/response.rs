@@ -1,7 +1,5 @@
 //! Checks a device plugin's response to `Allocate`, and adds it to a container's configuration. Pure.
 
-use std::collections::BTreeSet;
-
 use api::core::v1::Container;
 use cri::v1;
 use plugin_api::devices::device_plugin::ContainerAllocateResponse;
@@ -44,7 +42,7 @@ pub fn apply(
     container: &Container,
     config: &mut v1::ContainerConfig,
 ) -> Result<(), String> {
-    let mut taken = BTreeSet::from_iter(config.mounts.iter().map(|mount| mount.container_path.clone()));
+    let mut taken = ordered::btree_set(config.mounts.iter().map(|mount| mount.container_path.clone()));
     for mount in response.mounts.iter().filter(|mount| taken.insert(mount.container_path.clone())) {
         config.mounts.push(v1::Mount {
             container_path: mount.container_path.clone(),
@@ -53,7 +51,7 @@ pub fn apply(
             ..v1::Mount::default()
         });
     }
-    let mut taken = BTreeSet::from_iter(config.devices.iter().map(|device| device.container_path.clone()));
+    let mut taken = ordered::btree_set(config.devices.iter().map(|device| device.container_path.clone()));
     for device in &response.devices {
         let path = if device.container_path.is_empty() { &device.host_path } else { &device.container_path };
         if taken.insert(path.clone()) {
@@ -72,7 +70,7 @@ pub fn apply(
     let mut variables = response.envs.clone();
     variables
         .extend(config.envs.iter().map(|v| (v.key.clone(), String::from_utf8_lossy(&v.value).into_owned())));
-    let taken = BTreeSet::from_iter(config.envs.iter().map(|variable| variable.key.clone()));
+    let taken = ordered::btree_set(config.envs.iter().map(|variable| variable.key.clone()));
     let new = response.envs.iter().filter(|(key, _)| !taken.contains(*key));
     config
         .envs

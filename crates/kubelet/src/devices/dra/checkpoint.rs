@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ordered::CollectOrdered;
 use plugin_api::devices::dra::v1::Device;
 use serde::{Deserialize, Serialize};
 
@@ -80,8 +81,12 @@ pub fn encode(claims: &Claims) -> serde_json::Result<String> {
         claim_uid: state.uid.clone(),
         claim_name: name.clone(),
         namespace: namespace.clone(),
-        pod_uids: state.pods.iter().map(|uid| (uid.clone(), SetMember {})).collect(),
-        driver_state: state.drivers.iter().map(|(name, devices)| (name.clone(), driver(devices))).collect(),
+        pod_uids: state.pods.iter().map(|uid| (uid.clone(), SetMember {})).collect_map(),
+        driver_state: state
+            .drivers
+            .iter()
+            .map(|(name, devices)| (name.clone(), driver(devices)))
+            .collect_map(),
     });
     let data = Data { kind: KIND.into(), api_version: API_VERSION.into(), claims: Some(claims.collect()) };
     let data = serde_json::to_string(&data)?;
@@ -108,13 +113,17 @@ pub fn decode(bytes: &[u8]) -> Result<Claims, String> {
     let claim = |record: ClaimRecord| {
         let state = ClaimState {
             uid: record.claim_uid,
-            pods: record.pod_uids.into_keys().collect(),
-            drivers: record.driver_state.into_iter().map(|(name, driver)| (name, devices(driver))).collect(),
+            pods: record.pod_uids.into_keys().collect_set(),
+            drivers: record
+                .driver_state
+                .into_iter()
+                .map(|(name, driver)| (name, devices(driver)))
+                .collect_map(),
             is_prepared: false,
         };
         ((record.namespace, record.claim_name), state)
     };
-    Ok(data.claims.into_iter().flatten().map(claim).collect())
+    Ok(data.claims.into_iter().flatten().map(claim).collect_map())
 }
 
 #[cfg(test)]

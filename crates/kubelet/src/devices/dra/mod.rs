@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use api::core::v1::{Container, Pod, ResourceHealth, ResourceStatus};
 use api::dynamic_resources::v1::ResourceClaim;
+use ordered::CollectOrdered;
 use plugin_api::devices::dra::v1::{Device, NodePrepareResourceResponse};
 use prost::Message as _;
 use tokio::sync::OwnedMutexGuard;
@@ -79,7 +80,7 @@ impl Manager {
 
     /// The UIDs of the pods that use claims.
     pub fn pods(&self) -> BTreeSet<String> {
-        lock(&self.claims).values().flat_map(|state| state.pods.iter().cloned()).collect()
+        lock(&self.claims).values().flat_map(|state| state.pods.iter().cloned()).collect_set()
     }
 
     fn claims_of(&self, uid: &str) -> Vec<ClaimKey> {
@@ -117,7 +118,8 @@ impl Manager {
         container: &Container,
     ) -> BTreeMap<String, Vec<(String, Device)>> {
         let uses = plan::container_claims(pod, container).into_iter();
-        uses.filter_map(|used| Some((used.claim.to_owned(), self.devices(pod, used.claim, None)?))).collect()
+        uses.filter_map(|used| Some((used.claim.to_owned(), self.devices(pod, used.claim, None)?)))
+            .collect_map()
     }
 
     pub fn add_to_container(

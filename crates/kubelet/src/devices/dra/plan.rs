@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::core::v1::{Container, Pod, PodResourceClaim};
 use api::dynamic_resources::v1::ResourceClaim;
+use ordered::CollectOrdered;
 use plugin_api::devices::dra::v1::{Claim, Device};
 
 use crate::plugins::rpc;
@@ -129,7 +130,7 @@ pub fn admit(pod: &Pod, claim: &ResourceClaim, must_own: bool) -> Result<ClaimSt
     let allocation = status.and_then(|status| status.allocation.as_ref());
     let allocation = allocation.ok_or_else(|| format!("ResourceClaim {name}: not allocated"))?;
     let results = allocation.devices.iter().flat_map(|devices| devices.results.iter().flatten());
-    let drivers = results.map(|result| (result.driver.clone(), Vec::new())).collect();
+    let drivers = results.map(|result| (result.driver.clone(), Vec::new())).collect_map();
     Ok(ClaimState { uid, drivers, ..ClaimState::default() })
 }
 

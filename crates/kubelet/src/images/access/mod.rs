@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::{fs, io};
 
 use cri::v1::Image;
+use ordered::CollectOrdered;
 use serde::{Deserialize, Serialize};
 
 use crate::images::credentials::location;
@@ -35,7 +36,7 @@ impl Intent {
     fn record(&self, image: &Image) -> Option<Record> {
         // The runtime may list an image before it has a name.
         let fits = names(image).next().is_none() || names(image).any(|name| location(name) == self.location);
-        let replaced = names(image).filter(|name| self.imported.contains(*name)).cloned().collect();
+        let replaced = names(image).filter(|name| self.imported.contains(*name)).cloned().collect_set();
         (fits && !self.before.contains(&image.id)).then_some(Record { replaced, ..Record::default() })
     }
 }
@@ -111,7 +112,7 @@ impl Access {
         let mut running = self.lock();
         let intent = Intent {
             location: location(name),
-            before: before.iter().map(|image| image.id.clone()).collect(),
+            before: before.iter().map(|image| image.id.clone()).collect_set(),
             imported: origins::imported(&self.root_dir)?,
         };
         let path = loop {

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::core::v1::{Pod, PodStatus};
+use ordered::CollectOrdered;
 use tasks::Finished;
 use tokio::time::Instant;
 
@@ -144,7 +145,7 @@ async fn needed(client: &cri::Client, pods: &Pods) -> Result<BTreeSet<String>, c
         }
         out.extend([container.image_ref, container.image_id, container.image.unwrap_or_default().image]);
     }
-    let mut names: BTreeSet<String> = sandbox_image(&client.info().await?).into_iter().collect();
+    let mut names: BTreeSet<String> = sandbox_image(&client.info().await?).into_iter().collect_set();
     for handle in pods.list() {
         names.extend(named_by(&handle.pod(), &handle.status()));
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cri::v1::Image;
+use ordered::StableSort;
 
 /// The image garbage collection policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,7 +87,9 @@ pub fn plan(policy: &ImageGc, mut unused: Vec<UnusedImage>, bytes_to_free: u64) 
     let is_expired =
         |image: &UnusedImage| !policy.max_age.is_zero() && image.idle.unwrap_or(image.age) > policy.max_age;
     unused.retain(|image| image.age >= policy.min_age);
-    unused.sort_by_key(|image| Reverse((is_expired(image), image.idle.unwrap_or(Duration::MAX), image.age)));
+    unused.stable_sort_by_key(|image| {
+        Reverse((is_expired(image), image.idle.unwrap_or(Duration::MAX), image.age))
+    });
     let (mut out, mut freed) = (Vec::new(), 0_u64);
     for image in unused {
         if freed >= bytes_to_free && !is_expired(&image) {

@@ -1,6 +1,6 @@
 //! Tracks when images were first seen and last used. As upstream, this is lost when the kubelet restarts.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use cri::v1::Image;
@@ -15,10 +15,10 @@ struct Times {
 
 /// The times, by image ID.
 #[derive(Default)]
-pub struct Uses(Mutex<BTreeMap<String, Times>>);
+pub struct Uses(Mutex<HashMap<String, Times>>);
 
 impl Uses {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<String, Times>> {
+    fn all(&self) -> MutexGuard<'_, HashMap<String, Times>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -14,7 +14,7 @@ use crate::pod::spec;
 const TOKEN_SECONDS: i64 = 3600;
 
 /// Credentials are shared only between pods for which this is equal.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Account {
     name: String,
     /// `NAMESPACE/NAME/UID`

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use apimachinery::codec::yaml;
+use ordered::StableSort;
 use serde::{Deserialize, Deserializer};
 
 const VERSIONS: [&str; 3] = ["v1", "v1beta1", "v1alpha1"];
@@ -162,7 +163,7 @@ pub fn load(path: &Path) -> Result<Vec<ProviderConfig>, String> {
         let is_config =
             |file: &Path| file.extension().is_some_and(|end| end == "json" || end == "yaml" || end == "yml");
         files.retain(|file| is_config(file) && !file.is_dir());
-        files.sort();
+        files.stable_sort();
     }
     let mut all: Vec<ProviderConfig> = Vec::new();
     for file in &files {

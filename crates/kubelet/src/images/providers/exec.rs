@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Stdio;
 
+use ordered::StableSort;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
@@ -39,7 +40,7 @@ pub struct Response {
 }
 
 /// The images for which a response is reused.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Deserialize)]
 pub enum CacheKeyType {
     Image,
     Registry,
@@ -114,7 +115,7 @@ fn redact<'a>(output: &[u8], secrets: impl Iterator<Item = &'a str>) -> String {
         text.truncate(text.rfind('\n').unwrap_or_default());
     }
     let mut secrets: Vec<&str> = secrets.filter(|secret| !secret.is_empty()).collect();
-    secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
+    secrets.stable_sort_by_key(|secret| std::cmp::Reverse(secret.len()));
     secrets.iter().fold(text, |text, secret| text.replace(secret, "***"))
 }
 

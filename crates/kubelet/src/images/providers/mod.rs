@@ -7,7 +7,7 @@ mod account;
 mod config;
 mod exec;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -16,6 +16,7 @@ use api::core::v1::Pod;
 use client::Client;
 use cri::v1::AuthConfig;
 use futures::future::join_all;
+use ordered::StableSort;
 use tokio::time::Instant;
 
 use super::credentials::{canonical_name, matches};
@@ -57,9 +58,9 @@ struct Provider {
 #[derive(Default)]
 struct State {
     /// Each entry with its expiry.
-    cache: BTreeMap<CacheKey, (Logins, Instant)>,
+    cache: HashMap<CacheKey, (Logins, Instant)>,
     /// Pods that start together wait for one call, and then find its response in the cache.
-    calls: BTreeMap<CacheKey, Weak<tokio::sync::Mutex<()>>>,
+    calls: HashMap<CacheKey, Weak<tokio::sync::Mutex<()>>>,
 }
 
 fn cache_key(kind: CacheKeyType, name: &str, account: &Option<Account>) -> CacheKey {
@@ -121,7 +122,7 @@ impl Providers {
             }
         }
         // The sort is stable, so with equal patterns the earlier provider comes first.
-        found.sort_by(|a, b| b.0.cmp(&a.0));
+        found.stable_sort_by(|a, b| b.0.cmp(&a.0));
         (found.into_iter().map(|(_, auth, grant)| (auth, grant)).collect(), errors)
     }
 

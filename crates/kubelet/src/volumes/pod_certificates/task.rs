@@ -10,6 +10,7 @@ use apimachinery::clock::{Backoff, jitter};
 use client::{Event, Informer, Kind as _, ListParams};
 use go_compat::pem;
 use jiff::Timestamp;
+use ordered::StableSort;
 use tasks::{Finished, Tasks};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
@@ -126,7 +127,7 @@ impl Task {
                 (overdue_at, "CertificateOverdueForRefresh", "is overdue for refresh"),
                 (not_after, "CertificateExpired", "has expired"),
             ];
-            warnings.sort();
+            warnings.stable_sort();
             for (at, reason, what) in warnings {
                 self.sleep_until(at).await;
                 self.warn(reason, &format!("The pod certificate of {} {what}", self.projection.signer_name));

@@ -5,7 +5,7 @@ pub(super) mod key_file;
 mod netlink;
 mod plan;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::Patch;
 use linux::netlink::Link;
+use ordered::CollectOrdered;
 use rtnetlink::LinkWireguard;
 use tokio::time::{Instant, timeout};
 use tree::json;
@@ -191,7 +192,7 @@ impl WireGuard {
         entropy.fill(&mut private_key);
         device.set_private_key(&private_key).await.map_err(device_failure)?;
         let public_key = device.read().await.map_err(device_failure)?.public_key.unwrap_or_default();
-        let annotations = BTreeMap::from([
+        let annotations = ordered::btree_map([
             (PUBLIC_KEY, STANDARD.encode(public_key)),
             (KEY_CREATED, format!("{:.0}", clock.now())),
         ]);
@@ -208,13 +209,12 @@ impl WireGuard {
 
     fn silent_peers(&mut self, own: &Peer, peers: &[&Peer], present: &[KernelPeer]) -> Option<Failure> {
         let now = self.environment.clock.now();
-        let connected =
-            BTreeSet::from_iter(present.iter().filter(|it| it.is_connected(now)).map(|it| it.key));
+        let connected = ordered::btree_set(present.iter().filter(|it| it.is_connected(now)).map(|it| it.key));
         let is_silent =
             |peer: &Peer| peer.is_ready && plan::public_key(peer).is_none_or(|key| !connected.contains(&key));
         let silent: Vec<&Peer> = peers.iter().copied().filter(|peer| is_silent(peer)).collect();
         let since = |peer: &Peer| self.silent.get(&peer.name).copied().unwrap_or_else(Instant::now);
-        self.silent = silent.iter().map(|peer| (peer.name.clone(), since(peer))).collect();
+        self.silent = silent.iter().map(|peer| (peer.name.clone(), since(peer))).collect_map();
         let is_late =
             |peer: &&Peer| self.silent.get(&peer.name).is_some_and(|it| it.elapsed() >= SILENCE_TIMEOUT);
         let late: Vec<&Peer> = silent.into_iter().filter(is_late).collect();

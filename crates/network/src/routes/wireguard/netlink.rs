@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use linux::netlink::IpNet;
 use linux::netlink::attribute;
 use nix::libc::NETLINK_GENERIC;
+use ordered::CollectOrdered;
 use rtnetlink::sys::{AsyncSocket as _, AsyncSocketExt as _, TokioSocket};
 
 use super::plan::{Change, KernelPeer, Key};
@@ -193,7 +194,7 @@ fn read_peer(bytes: &[u8]) -> Option<KernelPeer> {
     Some(KernelPeer {
         key: field(bytes, WGPEER_A_PUBLIC_KEY)?,
         endpoint,
-        allowed: allowed.collect(),
+        allowed: allowed.collect_set(),
         last_handshake: field(bytes, WGPEER_A_LAST_HANDSHAKE_TIME).map_or(0, i64::from_ne_bytes),
     })
 }

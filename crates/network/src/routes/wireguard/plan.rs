@@ -7,6 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use linux::netlink::IpNet;
+use ordered::CollectOrdered;
 
 use super::PORT;
 use crate::routes::peers::Peer;
@@ -97,13 +98,13 @@ pub fn endpoint(own: &Peer, peer: &Peer) -> Option<SocketAddr> {
 /// `peers` has the oldest first, which keeps a key that another has copied. A removal comes after the change
 /// that takes over its CIDRs.
 pub fn changes(own: &Peer, peers: &[&Peer], present: &[KernelPeer], now: Timestamp) -> Vec<Change> {
-    let by_key: BTreeMap<Key, &KernelPeer> = present.iter().map(|peer| (peer.key, peer)).collect();
+    let by_key: BTreeMap<Key, &KernelPeer> = present.iter().map(|peer| (peer.key, peer)).collect_map();
     let (mut changes, mut keys, mut cidrs) =
-        (Vec::new(), BTreeSet::from_iter(public_key(own)), BTreeSet::new());
+        (Vec::new(), ordered::btree_set(public_key(own)), BTreeSet::new());
     for peer in peers {
         let Some(key) = public_key(peer).filter(|key| keys.insert(*key)) else { continue };
         let allowed: BTreeSet<IpNet> =
-            peer.pod_cidrs.iter().copied().filter(|cidr| cidrs.insert(*cidr)).collect();
+            peer.pod_cidrs.iter().copied().filter(|cidr| cidrs.insert(*cidr)).collect_set();
         let found = by_key.get(&key).copied();
         // Only its packets tell the port that a NAT has given it, so that outlives a rotation.
         let former = found.or_else(|| present.iter().find(|old| old.allowed == allowed));

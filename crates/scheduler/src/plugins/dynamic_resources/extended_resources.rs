@@ -1,8 +1,6 @@
 //! Extended resources that a DeviceClass provides (KEP-5004). On a node without a device plugin for them, the
 //! pod gets devices through a claim that the scheduler creates.
 
-use std::collections::BTreeMap;
-
 use api::core::v1::{Container, ContainerExtendedResourceRequest as Mapping, PodSpec};
 use api::dynamic_resources::v1::{
     DeviceClaim, DeviceRequest, ExactDeviceRequest, ResourceClaim, ResourceClaimSpec,
@@ -10,6 +8,7 @@ use api::dynamic_resources::v1::{
 use api::meta::v1::{ObjectMeta, OwnerReference};
 use apimachinery::quantity::Quantity;
 use kinds::pod::resources::is_sidecar;
+use ordered::StableSort;
 
 use crate::pod::PodInfo;
 
@@ -40,7 +39,7 @@ pub(super) fn claim(pod: &PodInfo, requests: Vec<DeviceRequest>) -> ResourceClai
             // A placeholder until the claim is created. No real claim has a pod's UID.
             uid: pod.meta.uid.clone(),
             owner_references: Some(vec![owner]),
-            annotations: Some(BTreeMap::from([(ANNOTATION.to_owned(), "true".to_owned())])),
+            annotations: Some(ordered::btree_map([(ANNOTATION.to_owned(), "true".to_owned())])),
             ..ObjectMeta::default()
         },
         spec: Some(ResourceClaimSpec {
@@ -124,7 +123,7 @@ pub(super) fn requests(
         mappings.extend(mapped);
         requests.extend(most.into_iter().chain(kept.into_iter().map(|(_, requested)| requested)));
     }
-    requests.sort_by(|a, b| a.name.cmp(&b.name));
+    requests.stable_sort_by(|a, b| a.name.cmp(&b.name));
     (requests, mappings)
 }
 

@@ -6,6 +6,7 @@ use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use api::dynamic_resources::v1::{AllocationResult, DeviceRequestAllocationResult};
+use ordered::CollectOrdered;
 
 use super::capacity::{Amounts, amount};
 
@@ -50,7 +51,7 @@ fn held(allocation: &AllocationResult) -> Vec<DeviceUse> {
             share: result
                 .share_id
                 .as_ref()
-                .map(|_| consumed().map(|(name, text)| (name.clone(), amount(text))).collect()),
+                .map(|_| consumed().map(|(name, text)| (name.clone(), amount(text))).collect_map()),
         }
     };
     results.filter(|result| result.admin_access != Some(true)).map(held).collect()

@@ -9,6 +9,7 @@ use api::core::v1::NodeSelector;
 use api::dynamic_resources::v1::{Device, ResourceSlice};
 use apimachinery::quantity::Quantity;
 use kinds::pod::scheduling::selector_matches;
+use ordered::StableSort;
 
 use super::capacity::{Capacity, amount};
 use crate::node::Node;
@@ -167,7 +168,7 @@ impl Slice {
 
 impl Inventory {
     pub fn new(mut slices: Vec<Arc<ResourceSlice>>, version: u64) -> Inventory {
-        slices.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
+        slices.stable_sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
         let (mut pools, mut next) = (BTreeMap::<_, Vec<Slice>>::new(), 0);
         for slice in slices {
             let pool = (slice.spec.driver.clone(), slice.spec.pool.name.clone());

@@ -7,6 +7,7 @@ use api::dynamic_resources::v1::{
     DeviceToleration, ResourceClaim,
 };
 use client::key_of;
+use ordered::CollectOrdered;
 
 use super::capacity::{Amounts, amount};
 use super::selectors::{Expression, Expressions};
@@ -127,7 +128,7 @@ impl Request {
             of_class.chain(own).map(selecting).collect();
         let amounts = |capacity: &CapacityRequirements| {
             let requests = capacity.requests.iter().flatten();
-            requests.map(|(name, text)| (name.clone(), amount(text))).collect()
+            requests.map(|(name, text)| (name.clone(), amount(text))).collect_map()
         };
         Ok(Request {
             selectors: selectors?,

@@ -9,6 +9,7 @@ use api::dynamic_resources::v1::{
 };
 use api::resource::Quantity as Text;
 use apimachinery::clock::Entropy;
+use ordered::CollectOrdered;
 
 use super::allocator::DeviceChoice;
 use super::request::{ClaimToAllocate, Request};
@@ -60,7 +61,7 @@ fn device(
         binding_conditions: device.binding_conditions.clone(),
         binding_failure_conditions: device.binding_failure_conditions.clone(),
         share_id: share.as_ref().map(|_| new_share()),
-        consumed_capacity: Some(consumed.collect())
+        consumed_capacity: Some(consumed.collect_map())
             .filter(|all: &std::collections::BTreeMap<_, _>| !all.is_empty()),
     }
 }
@@ -130,7 +131,7 @@ fn nodes(picked: &[&DeviceChoice<'_>], node: &str) -> Option<NodeSelector> {
 
 /// Adds the requirements that are not there yet.
 fn join(into: &mut Option<Vec<NodeSelectorRequirement>>, more: Option<&Vec<NodeSelectorRequirement>>) {
-    let values = |it: &NodeSelectorRequirement| it.values.iter().flatten().cloned().collect::<BTreeSet<_>>();
+    let values = |it: &NodeSelectorRequirement| it.values.iter().flatten().cloned().collect_set();
     for requirement in more.into_iter().flatten() {
         let known = into.get_or_insert_default();
         let same = |it: &NodeSelectorRequirement| {

@@ -20,6 +20,7 @@ use client::{Informer, Kind, Store};
 use kinds::volume_binding::{
     BIND_COMPLETED, annotation, capacity, claim_class, is_reserved_for, requested, volume_class,
 };
+use ordered::StableSort;
 use serde::Deserialize;
 use tree::Value;
 
@@ -184,7 +185,7 @@ impl VolumeBinding {
                 }
             }
         }
-        pod_claims.delayed.sort_by_cached_key(|it| requested(&it.claim));
+        pod_claims.delayed.stable_sort_by_cached_key(|it| requested(&it.claim));
         Ok(pod_claims)
     }
 
@@ -223,7 +224,7 @@ impl VolumeBinding {
             Some((Selector::of_value(&selector).ok()?, Quantity::parse(&free.0).ok()?.value()))
         });
         let mut nodes = Vec::from_iter(nodes);
-        nodes.sort_by_key(|(_, free)| Reverse(*free));
+        nodes.stable_sort_by_key(|(_, free)| Reverse(*free));
         Some(nodes)
     }
 }
