@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
+use ordered::StableSort;
 use tree::Value;
 
 use crate::report::{FollowUp, ObjectRef, Problem};
@@ -39,7 +40,7 @@ pub fn analyze(snapshot: &Snapshot, scope: &Scope, now: Timestamp) -> Result<Ste
             ends.map(|(pod, service)| connection::examine(&view, pod, service, port)).unwrap_or_default()
         }
     };
-    problems.sort_by_cached_key(|problem| (problem.severity, problem.object.namespace.clone()));
+    problems.stable_sort_by_cached_key(|problem| (problem.severity, problem.object.namespace.clone()));
     if view.is_complete() {
         add_logs(&view, &mut problems);
         scheduling::add_advice(&view, &mut problems);

@@ -133,7 +133,7 @@ impl BackupRecord {
     pub fn encode_into(&self, object: &mut ConfigMap) {
         let mut document = serde_json::json!(self);
         document["format"] = FORMAT.into();
-        object.data = Some([(KEY.to_owned(), format!("{document:#}"))].into());
+        object.data = Some(ordered::btree_map([(KEY.to_owned(), format!("{document:#}"))]));
     }
 
     pub fn add(&mut self, attempt: Attempt) {

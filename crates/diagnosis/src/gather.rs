@@ -8,6 +8,7 @@ use apimachinery::percent;
 use client::{Client, ListParams};
 use futures::{StreamExt, stream};
 use http_body_util::BodyExt;
+use ordered::CollectOrdered;
 use tree::Value;
 
 use crate::analysis::{LOG_LINES, Step, analyze};
@@ -149,7 +150,7 @@ async fn volume_usage(client: &Client, node: &str) -> client::Result<Response> {
     let of_claims = volumes.filter(|volume| !volume.at("pvcRef").is_null()).map(|volume| {
         ((volume.text("pvcRef.namespace").to_owned(), volume.text("pvcRef.name").to_owned()), volume.clone())
     });
-    Ok(Response::VolumeUsage(of_claims.collect()))
+    Ok(Response::VolumeUsage(of_claims.collect_map()))
 }
 
 async fn log(client: &Client, source: &LogSource) -> client::Result<Response> {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use apimachinery::labels::Selector;
+use ordered::StableSort;
 use tree::Value;
 
 use crate::fields::Fields;
@@ -34,7 +35,7 @@ pub struct Listing {
 
 impl Listing {
     pub fn new(mut items: Vec<Value>) -> Listing {
-        items.sort_by_cached_key(|item| (item.namespace().to_owned(), item.name().to_owned()));
+        items.stable_sort_by_cached_key(|item| (item.namespace().to_owned(), item.name().to_owned()));
         Listing { items, indexes: RefCell::default() }
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
+use ordered::CollectOrdered;
 use serde::Deserialize;
 
 /// The seconds over which growth is looked for. A long one first, since it has the better rate.
@@ -56,7 +57,7 @@ impl From<TrendList> for Trends {
             let key = [&trend.resource, &trend.namespace, &trend.name, &trend.container].map(String::clone);
             (key, Trend { start, step, ..trend })
         });
-        Trends { all: keyed.collect(), is_cut: !list.is_complete }
+        Trends { all: keyed.collect_map(), is_cut: !list.is_complete }
     }
 }
 

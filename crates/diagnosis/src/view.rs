@@ -6,6 +6,7 @@ use std::rc::Rc;
 
 use apimachinery::labels::Selector;
 use jiff::Timestamp;
+use ordered::StableSort;
 use tree::Value;
 
 use crate::Scope;
@@ -152,7 +153,7 @@ impl<'a> View<'a> {
 
     /// Names that many problems need, sorted and without repeats. They are found once for each `subject`.
     pub fn names(&self, subject: String, find: impl FnOnce() -> Vec<&'a str>) -> Rc<[&'a str]> {
-        let sorted = || BTreeSet::from_iter(find()).into_iter().collect();
+        let sorted = || ordered::btree_set(find()).into_iter().collect();
         self.names.borrow_mut().entry(subject).or_insert_with(sorted).clone()
     }
 
@@ -233,7 +234,7 @@ impl<'a> View<'a> {
         let mut events =
             listing.map(|listing| listing.with_key(&BY_INVOLVED_OBJECT, uid)).unwrap_or_default();
         events.reverse();
-        events.sort_by_cached_key(|event| self.event_age(event));
+        events.stable_sort_by_cached_key(|event| self.event_age(event));
         events
     }
 

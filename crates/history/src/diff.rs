@@ -1,9 +1,9 @@
 //! Compares two states of an object.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use apimachinery::codec::yaml;
+use ordered::CollectOrdered;
 use similar::TextDiff;
 use tree::Value;
 
@@ -60,7 +60,7 @@ fn collect(before: &Value, after: &Value, path: &str, paths: &mut Vec<String>) {
     }
     match (before, after) {
         (Value::Object(old), Value::Object(new)) => {
-            for name in old.keys().chain(new.keys()).map(|name| name.as_str()).collect::<BTreeSet<_>>() {
+            for name in old.keys().chain(new.keys()).map(|name| name.as_str()).collect_set() {
                 let path = if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") };
                 collect(&before[name], &after[name], &path, paths);
             }

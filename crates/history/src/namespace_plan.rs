@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use ordered::StableSort;
 use tree::{Value, json};
 
 /// The ID of the backup, on each object that a restore has created.
@@ -147,10 +148,10 @@ pub fn select<'a>(all: &'a [Value], namespace: &str) -> Vec<&'a Value> {
         _ => text(object, "/metadata/namespace") == namespace,
     };
     let inside = Vec::from_iter(all.iter().filter(is_inside));
-    let by_uid = BTreeMap::from_iter(inside.iter().map(|object| (text(object, "/metadata/uid"), *object)));
+    let by_uid = ordered::btree_map(inside.iter().map(|object| (text(object, "/metadata/uid"), *object)));
     let mut selected =
         Vec::from_iter(inside.iter().copied().filter(|object| is_restored(object, &inside, &by_uid)));
-    selected.sort_by_key(|object| match built_in_kind(object) {
+    selected.stable_sort_by_key(|object| match built_in_kind(object) {
         "ResourceQuota" if counts_later_kinds(object) => FIRST_KINDS.len() + 2,
         "" => FIRST_KINDS.len() + 1,
         kind => FIRST_KINDS.iter().position(|first| *first == kind).unwrap_or(FIRST_KINDS.len()),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use ordered::{CollectOrdered, StableSort};
 use tree::Value;
 
 use super::containers::Container;
@@ -51,7 +52,7 @@ pub fn of_volumes(view: &View, pod: &Value) -> Vec<Problem> {
     }
     let containers = pod.items("spec.containers").iter().chain(pod.items("spec.initContainers"));
     let mounted: BTreeSet<&str> =
-        containers.flat_map(|it| it.items("volumeMounts")).map(|it| it.text("name")).collect();
+        containers.flat_map(|it| it.items("volumeMounts")).map(|it| it.text("name")).collect_set();
     let mut all = BTreeSet::new();
     for volume in pod.items("spec.volumes").iter().filter(|volume| mounted.contains(volume.text("name"))) {
         // Admission adds this volume, and a controller its ConfigMap.
@@ -129,7 +130,7 @@ fn missing_key(
     let finding =
         keys.map_or_else(|| format!("has no key {key}"), |keys| format!("its keys: {}", some_of(keys)));
     let mut sorted = keys.unwrap_or_default().to_vec();
-    sorted.sort_unstable();
+    sorted.stable_sort();
     let fix = match similar(key, &sorted) {
         Some(other) => format!("correct the key if you meant {other}, or add it"),
         None => "add the key".to_owned(),

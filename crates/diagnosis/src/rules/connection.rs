@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use apimachinery::labels::Selector;
 use ipnet::IpNet;
+use ordered::StableSort;
 use tree::{Value, json};
 
 use super::policies::{self, Direction, End, Flow, NAME_LABEL};
@@ -22,7 +23,7 @@ pub fn examine(view: &View, pod: &Value, service: &Value, port: &str) -> Vec<Pro
     let from = End::of_pod(pod);
     let (mut blocks, mut problems) = (Vec::new(), Vec::new());
     let mut ports = services::find_ports(service, port);
-    ports.sort_by_key(|port| port.text("protocol") != "TCP");
+    ports.stable_sort_by_key(|port| port.text("protocol") != "TCP");
     match ports.first() {
         _ if service.text("spec.type") == "ExternalName" => {
             view.note_unknown(

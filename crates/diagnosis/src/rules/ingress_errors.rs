@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use ordered::CollectOrdered;
 use tree::Value;
 
 use crate::fields::Fields;
@@ -14,7 +15,8 @@ use crate::view::View;
 /// `has_missing_backend`: another rule has found a Service or a port that does not exist.
 pub fn examine(view: &View, ingress: &Value, has_missing_backend: bool) -> Vec<Problem> {
     let ports = ingress.items("status.loadBalancer.ingress").iter().flat_map(|entry| entry.items("ports"));
-    let errors: BTreeSet<&str> = ports.map(|port| port.text("error")).filter(|it| !it.is_empty()).collect();
+    let errors: BTreeSet<&str> =
+        ports.map(|port| port.text("error")).filter(|it| !it.is_empty()).collect_set();
     let mut problems = Vec::new();
     for error in errors {
         let reason = error.rsplit('/').next().unwrap_or(error);

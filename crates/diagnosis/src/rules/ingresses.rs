@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ordered::CollectOrdered;
 use tree::Value;
 
 use super::{conditions, ingress_errors, services};
@@ -35,7 +36,8 @@ pub fn examine(view: &View, ingress: &Value) -> Vec<Problem> {
     }
     let is_missing = |it: &Problem| matches!(it.cause, Cause::MissingService | Cause::PortMismatch);
     problems.extend(ingress_errors::examine(view, ingress, problems.iter().any(is_missing)));
-    let names: BTreeSet<&str> = ingress.items("spec.tls").iter().map(|tls| tls.text("secretName")).collect();
+    let names: BTreeSet<&str> =
+        ingress.items("spec.tls").iter().map(|tls| tls.text("secretName")).collect_set();
     for name in names.into_iter().filter(|name| !name.is_empty()) {
         if view
             .metadata(&SECRETS, namespace)

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ordered::CollectOrdered;
 use tree::Value;
 
 use super::{backups, pods};
@@ -43,7 +44,7 @@ pub fn examine(view: &View, namespaces: &[String]) -> Vec<Problem> {
         problems.extend(contents(view, ""));
         problems.extend(backups::examine(view));
     }
-    for name in namespaces.iter().collect::<BTreeSet<_>>() {
+    for name in namespaces.iter().collect_set() {
         let lookup = view.optional(|| view.get(&NAMESPACES, "", name));
         if lookup.is_missing() {
             view.note_unknown(format!("there is no namespace {name}"));
@@ -109,9 +110,12 @@ fn merge_by_node(mut problems: Vec<Problem>) -> Vec<Problem> {
         .iter()
         .filter(|it| is_node_down(it))
         .map(|it| (it.object.clone(), BTreeSet::new()))
-        .collect();
-    let draining: BTreeSet<ObjectRef> =
-        problems.iter().filter(|it| it.cause == Cause::DrainBlocked).map(|it| it.object.clone()).collect();
+        .collect_map();
+    let draining: BTreeSet<ObjectRef> = problems
+        .iter()
+        .filter(|it| it.cause == Cause::DrainBlocked)
+        .map(|it| it.object.clone())
+        .collect_set();
     problems.retain(|problem| match (problem.cause, problem.chain.as_slice()) {
         (Cause::NodeNotReady, [_, .., node]) => {
             let name = format!("{} in {}", problem.object, problem.object.namespace);

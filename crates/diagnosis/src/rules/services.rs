@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use apimachinery::labels::Selector;
+use ordered::StableSort;
 use tree::{Value, json};
 
 use super::{owners, pods};
@@ -232,7 +233,7 @@ fn without_pods(view: &View, service: &Value) -> Vec<Problem> {
             return vec![problem.command(namespace, "patch service/{} -p {}", &[service.name(), &patch])];
         }
     }
-    near.sort();
+    near.stable_sort();
     // A pod that is being deleted may have the selector's own value.
     let pairs = near.iter().flat_map(|(key, own, values)| {
         let others = values.iter().filter(move |value| *value != own);

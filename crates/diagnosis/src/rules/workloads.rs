@@ -1,5 +1,6 @@
 //! Deployments, ReplicaSets, StatefulSets, DaemonSets, Jobs and CronJobs.
 
+use ordered::StableSort;
 use tree::Value;
 
 use super::{admission, owners, pods};
@@ -165,7 +166,7 @@ pub fn cron_job(view: &View, cron_job: &Value) -> Vec<Problem> {
     let listing = view.listing(&JOBS, cron_job.namespace());
     let mut jobs = listing.map(|jobs| jobs.with_key(&BY_CONTROLLER, cron_job.uid())).unwrap_or_default();
     jobs.retain(|job| !job.is_deleted() && job.namespace() == cron_job.namespace());
-    jobs.sort_by_key(|job| job.time("metadata.creationTimestamp"));
+    jobs.stable_sort_by_key(|job| job.time("metadata.creationTimestamp"));
     let problems = jobs.pop().map(|latest| super::examine(view, latest)).unwrap_or_default();
     for earlier in jobs.into_iter().filter(|job| view.is_overview && job.int("status.active") == 0) {
         view.cover(earlier);

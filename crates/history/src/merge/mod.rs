@@ -6,7 +6,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use apimachinery::codec::json;
 use tree::{Map, Value};
@@ -100,7 +100,7 @@ impl Merge {
 
     fn object(&mut self, schema: Schema<'_>, path: &str, versions: Versions<'_>) -> Map {
         let objects = versions.into_iter().flatten().filter_map(Value::as_object);
-        let names = BTreeSet::from_iter(objects.flat_map(Map::keys).map(|name| name.as_str()));
+        let names = ordered::btree_set(objects.flat_map(Map::keys).map(|name| name.as_str()));
         let field = |name: &str| {
             let path = if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") };
             let merged = self.value(schema.field(name), &path, versions.map(|object| object?.get(name)));
@@ -112,7 +112,7 @@ impl Merge {
     fn list(&mut self, schema: Schema<'_>, path: &str, lists: &[KeyedList<'_>; 3]) -> Vec<Value> {
         let [before, after, live] = lists;
         let mut merged = BTreeMap::new();
-        for key in BTreeSet::from_iter(lists.iter().flat_map(|list| &list.order)) {
+        for key in ordered::btree_set(lists.iter().flat_map(|list| &list.order)) {
             let path = format!("{path}[{key}]");
             let versions = lists.each_ref().map(|list| list.items.get(key).copied());
             let item = match versions {
@@ -182,7 +182,7 @@ impl<'a> KeyedList<'a> {
     /// `None` unless each item has a key of its own.
     fn new(list: &'a [Value], key: &dyn Fn(&Value) -> Option<String>) -> Option<Self> {
         let order = list.iter().map(key).collect::<Option<Vec<_>>>()?;
-        let items = BTreeMap::from_iter(order.iter().cloned().zip(list));
+        let items = ordered::btree_map(order.iter().cloned().zip(list));
         (items.len() == list.len()).then_some(Self { order, items })
     }
 }

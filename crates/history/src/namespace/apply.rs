@@ -116,7 +116,7 @@ impl<'a> Run<'a> {
                 let api = self.client.dynamic(&kind[0].gvr);
                 let listed = api.list_metadata(&undo.namespace, &ListParams::default()).await?.items;
                 let live =
-                    BTreeMap::from_iter(listed.iter().map(|it| (it.metadata.name.as_deref(), &it.metadata)));
+                    ordered::btree_map(listed.iter().map(|it| (it.metadata.name.as_deref(), &it.metadata)));
                 for &item in kind {
                     let metadata = live.get(&Some(name(&item.state))).and_then(|it| tree::to_value(it).ok());
                     self.outcome.created += usize::from(metadata.is_some());

@@ -13,9 +13,10 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use client::{ApiResource, Client, Gvr, ListParams};
+use ordered::CollectOrdered;
 use serde::Serialize;
 use tree::{Value, json};
 
@@ -108,7 +109,7 @@ async fn inventory(client: &Client, deletion: &Deletion, live: Value) -> Result<
     let resources = client.discover().await?;
     let (mut objects, all) = (BTreeMap::new(), ListParams::default());
     let used = deletion.objects.iter().filter_map(|object| resource_of(&resources, object));
-    let mut used = BTreeMap::from_iter(used.map(|resource| (resource.gvr.clone(), resource.kind.as_str())));
+    let mut used = ordered::btree_map(used.map(|resource| (resource.gvr.clone(), resource.kind.as_str())));
     used.extend([(core("secrets"), "Secret"), (core("persistentvolumeclaims"), CLAIM)]);
     used.retain(|_, kind| !live.is_null() && *kind != "Namespace");
     for (gvr, kind) in used {
@@ -121,10 +122,10 @@ async fn inventory(client: &Client, deletion: &Deletion, live: Value) -> Result<
     if !live.is_null() {
         objects.insert(id(&deletion.namespace), live);
     }
-    let names = BTreeSet::from_iter(deletion.objects.iter().map(|object| text(object, "/spec/volumeName")));
+    let names = ordered::btree_set(deletion.objects.iter().map(|object| text(object, "/spec/volumeName")));
     let volumes = client.dynamic(&core("persistentvolumes")).list("", &all).await?.items;
     let volumes = volumes.into_iter().filter(|volume| names.contains(name(volume)));
-    let volumes = volumes.map(|volume| (name(&volume).to_owned(), volume)).collect();
+    let volumes = volumes.map(|volume| (name(&volume).to_owned(), volume)).collect_map();
     Ok(Inventory { resources, objects, volumes })
 }
 

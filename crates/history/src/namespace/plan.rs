@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use client::{ApiResource, Gvr};
+use ordered::CollectOrdered;
 use tree::{Value, json};
 
 use super::backups::{Backup, Backups};
@@ -239,7 +240,7 @@ impl Planner<'_> {
     /// lists the other objects that are known to be missing, because a workload refers to them.
     fn add_expired(&mut self, all: &mut Vec<Value>) {
         let namespace = self.undo.namespace.clone();
-        let mut known = BTreeSet::from_iter(all.iter().map(id));
+        let mut known = ordered::btree_set(all.iter().map(id));
         for (key, uid) in self.backups.all.first().into_iter().flat_map(|backup| &backup.contents) {
             let (kind, name) = key.split_once('/').unwrap_or_default();
             if known.insert(core_id(kind, name)) {
@@ -309,7 +310,7 @@ fn owner_uids(object: &Value) -> impl Iterator<Item = &str> {
 /// By uid, the StatefulSets and custom resources that own a claim or a pod that mounts it, however indirectly. Any
 /// other workload only waits for a missing claim.
 fn claims_by_creator(all: &[Value]) -> BTreeMap<&str, BTreeSet<String>> {
-    let by_uid = BTreeMap::from_iter(all.iter().map(|object| (text(object, "/metadata/uid"), object)));
+    let by_uid = ordered::btree_map(all.iter().map(|object| (text(object, "/metadata/uid"), object)));
     let mut creators = BTreeMap::<_, BTreeSet<_>>::new();
     for object in all {
         let mounts =
@@ -333,7 +334,7 @@ fn claims_by_creator(all: &[Value]) -> BTreeMap<&str, BTreeSet<String>> {
 
 fn running_jobs(all: &[Value]) -> BTreeSet<&str> {
     let is_tracked = |pod: &&Value| items(pod, "/metadata/finalizers").any(|it| *it == JOB_TRACKING);
-    all.iter().filter(is_tracked).flat_map(owner_uids).collect()
+    all.iter().filter(is_tracked).flat_map(owner_uids).collect_set()
 }
 
 /// The history has no status, and a migration must not run twice.

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use ingress::data_plane::AccessLog;
 use ingress::model::ListenPort;
+use ordered::CollectOrdered;
 use tasks::Tasks;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -157,7 +158,7 @@ impl Traffic {
                 address
             }
         };
-        let failure = self.set_listeners(is_dns, [Listener::Dns(address)].into()).pop();
+        let failure = self.set_listeners(is_dns, ordered::btree_set([Listener::Dns(address)])).pop();
         failure.map_or(Ok(address), |(_, error)| Err(error))
     }
 
@@ -169,7 +170,7 @@ impl Traffic {
     pub fn set_ingress_ports(&self, address: IpAddr, ports: &[ListenPort]) -> Vec<(ListenPort, io::Error)> {
         let listeners =
             ports.iter().map(|port| Listener::Ingress(SocketAddr::new(address, port.number), *port));
-        let failures = self.set_listeners(|listener| !is_dns(listener), listeners.collect());
+        let failures = self.set_listeners(|listener| !is_dns(listener), listeners.collect_set());
         let of_port = |(listener, error)| match listener {
             Listener::Ingress(_, port) => Some((port, error)),
             Listener::Dns(_) => None,
@@ -184,7 +185,7 @@ impl Traffic {
     ) -> Vec<(Listener, io::Error)> {
         let (mut sockets, mut failures) = (lock(&self.0.sockets), Vec::new());
         let old = lock(&self.0.state).configuration.listeners.clone();
-        let mut listeners = BTreeSet::from_iter(old.iter().copied().filter(|it| !is_replaced(it)));
+        let mut listeners = ordered::btree_set(old.iter().copied().filter(|it| !is_replaced(it)));
         for listener in new {
             let open = |name| {
                 if let std::collections::btree_map::Entry::Vacant(slot) = sockets.entry(name) {
@@ -197,7 +198,7 @@ impl Traffic {
                 Err(error) => failures.push((listener, error)),
             }
         }
-        let names = |all: &BTreeSet<Listener>| BTreeSet::from_iter(all.iter().flat_map(|it| it.sockets()));
+        let names = |all: &BTreeSet<Listener>| ordered::btree_set(all.iter().flat_map(|it| it.sockets()));
         for name in names(&old).difference(&names(&listeners)) {
             sockets.remove(name);
         }
@@ -225,7 +226,7 @@ impl Traffic {
     fn close_unused_sockets(&self) {
         let mut sockets = lock(&self.0.sockets);
         let state = lock(&self.0.state);
-        let used = BTreeSet::from_iter(state.configuration.listeners.iter().flat_map(|it| it.sockets()));
+        let used = ordered::btree_set(state.configuration.listeners.iter().flat_map(|it| it.sockets()));
         sockets.retain(|name, _| used.contains(name));
     }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use ordered::CollectOrdered;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -36,7 +37,7 @@ impl State {
     pub fn publish(&mut self, section: Section, is_complete: bool, changes: Changes) -> bool {
         let entries = self.configuration.sections.entry(section).or_default();
         // Of several changes of a key, the last counts.
-        let mut changes = BTreeMap::from_iter(changes);
+        let mut changes = ordered::btree_map(changes);
         if is_complete {
             self.live.insert(section);
             entries.keys().for_each(|key| _ = changes.entry(key.clone()).or_default());
@@ -64,7 +65,7 @@ impl State {
     pub fn add_reader(&mut self, section: Section) -> u64 {
         let keys = self.configuration.sections.get(&section).into_iter().flat_map(BTreeMap::keys);
         self.next_reader += 1;
-        self.unread.insert(self.next_reader, (section, keys.cloned().collect()));
+        self.unread.insert(self.next_reader, (section, keys.cloned().collect_set()));
         self.next_reader
     }
 

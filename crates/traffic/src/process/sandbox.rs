@@ -1,7 +1,6 @@
 //! Takes away the process's privileges. Afterwards it can use the descriptors that it has or gets, and open TCP and
 //! UDP sockets. It cannot open a file or a Unix socket, start a program, or signal another process.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 
@@ -75,7 +74,7 @@ fn filter() -> Result<BpfProgram, seccompiler::BackendError> {
             }
         }
     }
-    let mut rules = BTreeMap::from_iter(ALLOWED.iter().map(|number| (*number, Vec::new())));
+    let mut rules = ordered::btree_map(ALLOWED.iter().map(|number| (*number, Vec::new())));
     rules.extend([
         (libc::SYS_socket, sockets),
         (libc::SYS_clone, vec![rule(0, bits(libc::CLONE_THREAD), libc::CLONE_THREAD)?]),
