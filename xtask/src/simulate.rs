@@ -18,22 +18,30 @@ struct Subject {
     /// Cargo's build arguments, and the path of the resulting program.
     build: [&'static str; 4],
     program: &'static str,
+    /// The program's first arguments.
+    subcommand: &'static [&'static str],
 }
 
 const CONTROL_PLANE: Subject = Subject {
     bugs: "crates/testkit/bugs",
-    build: ["--package", "testkit", "--bin", "simulate"],
-    program: "debug/simulate",
+    build: ["--package", "testkit", "--bin", "testkit"],
+    program: "debug/testkit",
+    subcommand: &["simulate"],
 };
 const ETCD: Subject = Subject {
     bugs: "crates/etcd/bugs",
     build: ["--package", "etcd", "--example", "simulate"],
     program: "debug/examples/simulate",
+    subcommand: &[],
 };
 
 /// The binary that real etcd members run.
-const CORTEN: Subject =
-    Subject { bugs: "", build: ["--package", "corten", "--bin", "corten"], program: "debug/corten" };
+const CORTEN: Subject = Subject {
+    bugs: "",
+    build: ["--package", "corten", "--bin", "corten"],
+    program: "debug/corten",
+    subcommand: &[],
+};
 
 /// The environment variable that selects the enabled bug.
 const CHOICE: &str = "PLANTED";
@@ -54,7 +62,7 @@ pub fn run(args: &[String]) -> Result<()> {
     }
     let program = subject.build(&root())?;
     let mut simulate = Command::new(program);
-    simulate.args(args);
+    simulate.args(subject.subcommand).args(args);
     let has = |flag: &str| args.iter().any(|arg| arg.split('=').next() == Some(flag));
     if has("--real") && !has("--corten") {
         simulate.arg("--corten").arg(CORTEN.build(&root())?);
@@ -173,7 +181,7 @@ impl Subject {
         }
         let mut missed = Vec::new();
         for bug in chosen {
-            match step(&bug.name, || catch(&program, bug))? {
+            match step(&bug.name, || catch(&program, self.subcommand, bug))? {
                 Some(what) => println!("    caught: {what}"),
                 None => missed.push(bug.name.as_str()),
             }
@@ -186,9 +194,9 @@ impl Subject {
 }
 
 /// Runs seeds until one fails, then repeats that seed. Returns the violated invariant, if any.
-fn catch(program: &Path, bug: &Bug) -> Result<Option<String>> {
+fn catch(program: &Path, subcommand: &[&str], bug: &Bug) -> Result<Option<String>> {
     let play = |args: [&str; 2]| -> Result<String> {
-        let output = Command::new(program).args(args).env(CHOICE, bug.number()).output()?;
+        let output = Command::new(program).args(subcommand).args(args).env(CHOICE, bug.number()).output()?;
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     };
     let output = play(["--seeds", SEEDS])?;

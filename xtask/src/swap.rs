@@ -85,7 +85,7 @@ pub struct Options {
     etcd: PathBuf,
     corten: PathBuf,
     kubectl: PathBuf,
-    hollow: PathBuf,
+    testkit: PathBuf,
     /// Defaults to kubeadm's list. A build with more controllers may need some disabled.
     controllers: String,
     out: PathBuf,
@@ -96,7 +96,7 @@ pub struct Options {
     sides: Vec<Implementation>,
 }
 
-const USAGE: &str = "cargo xtask swap --upstream D --etcd FILE [--corten FILE] [--kubectl FILE] [--hollow FILE] \
+const USAGE: &str = "cargo xtask swap --upstream D --etcd FILE [--corten FILE] [--kubectl FILE] [--testkit FILE] \
                      [--controllers LIST] [--out D] [--part server|components|manager|scheduler|store|data] \
                      [--members 1|3] [--minutes N] [--only corten|upstream|compare]";
 
@@ -106,7 +106,7 @@ fn options(words: &[String]) -> Result<Options> {
         etcd: PathBuf::new(),
         corten: root().join("target/release/corten"),
         kubectl: "kubectl".into(),
-        hollow: root().join("target/debug/hollow"),
+        testkit: root().join("target/debug/testkit"),
         controllers: "*,bootstrapsigner,tokencleaner".to_owned(),
         out: PathBuf::new(),
         part: Part::Server,
@@ -122,7 +122,7 @@ fn options(words: &[String]) -> Result<Options> {
             "--etcd" => options.etcd = value.into(),
             "--corten" => options.corten = value.into(),
             "--kubectl" => options.kubectl = value.into(),
-            "--hollow" => options.hollow = value.into(),
+            "--testkit" => options.testkit = value.into(),
             "--controllers" => options.controllers.clone_from(value),
             "--out" => options.out = value.into(),
             "--part" => {
@@ -160,8 +160,8 @@ fn options(words: &[String]) -> Result<Options> {
 /// writes its logs, final state and figures to its own directory.
 pub fn run(words: &[String]) -> Result<()> {
     let options = options(words)?;
-    if !options.sides.is_empty() && !options.hollow.exists() {
-        step("build", || execute(&mut command("cargo", &["build", "-p", "testkit", "--bin", "hollow"])))?;
+    if !options.sides.is_empty() && !options.testkit.exists() {
+        step("build", || execute(&mut command("cargo", &["build", "-p", "testkit"])))?;
     }
     if options.part == Part::Data {
         return data::run(&options);

@@ -134,7 +134,7 @@ fn binding(bed: &mut Testbed, report: &mut Report) -> Result<()> {
     let mut runs = Vec::new();
     for run in 0..RUNS {
         let store = bed.path(&format!("binding-{run}"));
-        let got = step("binding", || testbed::result(command(testbed::BINDING, &[]).arg(&store)))?;
+        let got = step("binding", || testbed::result(command(testbed::TESTKIT, &["binding"]).arg(&store)))?;
         runs.push((number(&got, "perSecond")?, number(&got, "processorMicrosEach")?));
     }
     runs.sort_by(|one, other| one.0.total_cmp(&other.0));

@@ -146,13 +146,14 @@ struct Side {
 }
 
 struct Bench {
+    /// The program `testkit`.
     load: PathBuf,
     directory: PathBuf,
 }
 
 pub fn run(words: &[String]) -> Result<()> {
     let mut bench = Bench {
-        load: "target/release/keys".into(),
+        load: super::testbed::TESTKIT.into(),
         directory: std::env::temp_dir().join(format!("corten-bench-etcd-{}", std::process::id())),
     };
     let mut corten: PathBuf = "target/release/corten".into();
@@ -200,7 +201,7 @@ pub fn run(words: &[String]) -> Result<()> {
 /// Runs a sample of every etcd workload against a `corten` binary, for profile-guided optimization.
 pub fn train(program: &Path) -> Result<()> {
     let directory = std::env::temp_dir().join(format!("corten-train-etcd-{}", std::process::id()));
-    let bench = Bench { load: "target/release/keys".into(), directory };
+    let bench = Bench { load: super::testbed::TESTKIT.into(), directory };
     let side = Side { program: program.to_owned(), ours: true };
     let work = |bench: &Bench| {
         for (name, run) in [
@@ -297,6 +298,7 @@ impl Bench {
     /// Runs the load generator against these members.
     fn load(&self, members: &[Member], args: &[&str]) -> Result<Value> {
         let mut load = Command::new(&self.load);
+        load.arg("keys");
         members.iter().for_each(|member| {
             load.args(["--server", &member.address.to_string()]);
         });
@@ -417,7 +419,7 @@ impl Bench {
         }
         for member in &members {
             let mut load = Command::new(&self.load);
-            result(load.args(["--server", &member.address.to_string(), "ready"]))?;
+            result(load.args(["keys", "--server", &member.address.to_string(), "ready"]))?;
         }
         Ok(members)
     }

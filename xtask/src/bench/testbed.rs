@@ -13,9 +13,7 @@ use crate::run::{command, output, remove_directory, run as execute};
 
 /// The release build of `corten`.
 pub const PROGRAM: &str = "target/release/corten";
-const LOAD: &str = "target/release/load";
-const BARE: &str = "target/release/bare";
-pub const BINDING: &str = "target/release/binding";
+pub const TESTKIT: &str = "target/release/testkit";
 /// A CIDR that is large enough for the 500 nodes of some benchmarks. Nodes without a pod CIDR would be
 /// unrealistic.
 const PODS: [&str; 2] = ["--cluster-cidr", "10.192.0.0/12"];
@@ -158,9 +156,9 @@ impl Testbed {
 
     /// The load generator beside the program, or else the release build.
     pub fn load_command(&self, args: &[&str]) -> Command {
-        let beside = self.program.with_file_name("load");
-        let mut load = Command::new(if beside.is_file() { beside } else { LOAD.into() });
-        load.args(["--server", &self.server().to_string(), "--pki"]).arg(self.path("pki")).args(args);
+        let beside = self.program.with_file_name("testkit");
+        let mut load = Command::new(if beside.is_file() { beside } else { TESTKIT.into() });
+        load.args(["load", "--server", &self.server().to_string(), "--pki"]).arg(self.path("pki")).args(args);
         load
     }
 
@@ -194,9 +192,9 @@ impl Testbed {
 
     /// Starts a baseline server that only moves bytes, in place of the API server.
     pub fn bare_server(&self) -> Result<Process> {
-        let mut bare = command(BARE, &[&self.port.to_string()]);
+        let mut bare = command(TESTKIT, &["bare", &self.port.to_string()]);
         bare.arg(self.path("pki")).arg(self.path("bare"));
-        let process = Process::new(bare.spawn().with_context(|| format!("starting {BARE}"))?);
+        let process = Process::new(bare.spawn().with_context(|| format!("starting {TESTKIT}"))?);
         self.load(&["ready"])?;
         Ok(process)
     }

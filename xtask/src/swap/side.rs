@@ -99,11 +99,14 @@ impl Side {
         let words = side.api_server(side.is_ours("kube-apiserver"));
         side.spawn("kube-apiserver", words)?;
         side.ready()?;
-        let hollow = side.options.hollow.to_string_lossy().into_owned();
+        let testkit = side.options.testkit.to_string_lossy().into_owned();
         let (listen, to) = (format!("127.0.0.1:{gate}"), format!("127.0.0.1:{server}"));
         let every = CUT_INTERVAL.as_secs().to_string();
-        side.spawn("gate", strings(&[&hollow, "gate", "--listen", &listen, "--to", &to, "--every", &every]))?;
-        let mut nodes = vec![hollow, "nodes".to_owned()];
+        side.spawn(
+            "gate",
+            strings(&[&testkit, "hollow", "gate", "--listen", &listen, "--to", &to, "--every", &every]),
+        )?;
+        let mut nodes = strings(&[&testkit, "hollow", "nodes"]);
         nodes.extend((1..=NODES).map(|number| side.path(&format!("hollow-{number}.conf"))));
         side.spawn("nodes", nodes)?;
         for name in ["kube-controller-manager", "kube-scheduler"] {

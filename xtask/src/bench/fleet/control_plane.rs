@@ -37,7 +37,7 @@ impl<'a> ControlPlane<'a> {
             ["tokens.csv", "resolv.conf"].map(|name| std::env::temp_dir().join(name)).into();
         std::fs::write(
             &tokens,
-            output(Command::new(&options.generator).arg("tokens").arg(run.nodes.to_string()))?,
+            output(Command::new(&options.generator).args(["fleet", "tokens"]).arg(run.nodes.to_string()))?,
         )?;
         // The machine's own may be a link into /run.
         std::fs::write(&resolv_conf, "")?;

@@ -30,7 +30,7 @@ impl Generator {
     /// It runs on the first server's machine.
     pub fn start(lan: &Lan, options: &Options, run: Run) -> Result<Generator> {
         let mut command = lan.on(0, &options.generator);
-        command.args(["run", "--pki", &lan.path(0, "pki")]).args(&options.generator_flags);
+        command.args(["fleet", "run", "--pki", &lan.path(0, "pki")]).args(&options.generator_flags);
         command.args([format!("--nodes={}", run.nodes), format!("--pods-per-node={}", run.pods_per_node)]);
         command.args((0..run.servers()).map(|host| format!("--server={}:6443", address(host))));
         let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();

@@ -20,7 +20,7 @@ SIDE is corten (corten up), servers (three of them) or upstream. The default is 
   --phases NAME,...         after join and idle, only these: deploy, start, list, roll, flood, restart, delete
   --timeout SECONDS         after which a phase counts as not finished [default: 300]
   --program FILE            a corten that is already built
-  --generator FILE          the test kit's program fleet [default: the one beside corten]
+  --generator FILE          the program testkit [default: the one beside corten]
   --upstream DIR            with kube-apiserver, kube-controller-manager and kube-scheduler
   --etcd FILE               upstream's etcd";
 
@@ -138,7 +138,7 @@ impl Options {
         );
         let needs_build = program.is_none();
         let program = program.map_or_else(|| absolute(testbed::PROGRAM), Ok)?;
-        let generator = generator.unwrap_or_else(|| program.with_file_name("fleet"));
+        let generator = generator.unwrap_or_else(|| program.with_file_name("testkit"));
         Ok(Options { runs, isolated_run, program, needs_build, generator, generator_flags, upstream, phases })
     }
 

@@ -1,20 +1,17 @@
-//! `fleet`: the load generator of `cargo xtask bench fleet`.
+//! `testkit fleet`: the load generator of `cargo xtask bench fleet`.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use clap::{Args, Parser, ValueEnum};
+use clap::{Args, Subcommand, ValueEnum};
 use pki::issue::CertKeyPair;
 use testkit::fleet::{self, Config, Fleet, Phase};
 use tree::json;
 
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
-
-#[derive(Parser)]
-enum Command {
+#[derive(Subcommand)]
+pub enum Command {
     /// Print the API server's --token-auth-file for nodes that share connections
     Tokens { nodes: usize },
     /// Read the name of a phase, or `report`, from each line of the input, and print a line of JSON for it
@@ -22,7 +19,7 @@ enum Command {
 }
 
 #[derive(Args)]
-struct Options {
+pub struct Options {
     /// An API server
     #[arg(long, value_name = "ADDRESS:PORT", required = true)]
     server: Vec<SocketAddr>,
@@ -44,15 +41,15 @@ struct Options {
     timeout: u64,
 }
 
-fn main() -> Result<()> {
-    match Command::parse() {
+pub fn run(command: Command) -> Result<()> {
+    match command {
         Command::Tokens { nodes } => print!("{}", fleet::token_file(nodes)),
-        Command::Run(options) => run(options)?,
+        Command::Run(options) => run_phases(options)?,
     }
     Ok(())
 }
 
-fn run(options: Options) -> Result<()> {
+fn run_phases(options: Options) -> Result<()> {
     // A server does the same.
     linux::process::raise_open_files()?;
     let read = |name: &str| {

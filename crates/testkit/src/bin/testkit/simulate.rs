@@ -1,4 +1,4 @@
-//! `simulate`: runs seeds of the simulated control plane, and reports the first that violates an invariant.
+//! `testkit simulate`: runs seeds of the simulated control plane, and reports the first that violates an invariant.
 
 use std::process::ExitCode;
 use std::sync::Mutex;
@@ -6,17 +6,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
-use clap::Parser;
+use clap::Args;
 use testkit::simulation::{self, Report};
-
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Lines of the trace that are shown before a violation.
 const TRACE_LINES_SHOWN: usize = 150;
 
-#[derive(Parser)]
-struct Cli {
+#[derive(Args)]
+pub struct Options {
     /// How many seeds to run
     #[arg(long, default_value_t = 100)]
     seeds: u64,
@@ -34,9 +31,8 @@ struct Cli {
     threads: Option<usize>,
 }
 
-fn main() -> Result<ExitCode> {
-    let cli = Cli::parse();
-    if let Some(seed) = cli.seed {
+pub fn run(options: Options) -> Result<ExitCode> {
+    if let Some(seed) = options.seed {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).without_time().init();
         let report = simulation::run(seed, true)?;
@@ -45,8 +41,8 @@ fn main() -> Result<ExitCode> {
         return Ok(conclude(&report));
     }
     let began = Instant::now();
-    let (next, last) = (AtomicU64::new(cli.from), cli.from.saturating_add(cli.seeds));
-    let until = cli.seconds.map(Duration::from_secs);
+    let (next, last) = (AtomicU64::new(options.from), options.from.saturating_add(options.seeds));
+    let until = options.seconds.map(Duration::from_secs);
     let failed: Mutex<Option<Report>> = Mutex::new(None);
     let done = AtomicU64::new(0);
     let work = || -> Result<()> {
@@ -68,7 +64,7 @@ fn main() -> Result<ExitCode> {
         }
         Ok(())
     };
-    let threads = cli.threads.unwrap_or(std::thread::available_parallelism().map_or(1, usize::from));
+    let threads = options.threads.unwrap_or(std::thread::available_parallelism().map_or(1, usize::from));
     std::thread::scope(|scope| {
         let workers: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
         workers

@@ -1,4 +1,4 @@
-//! `keys`: a load generator for a local etcd, Corten's or upstream's. Each command runs one measurement,
+//! `testkit keys`: a load generator for a local etcd, Corten's or upstream's. Each command runs one measurement,
 //! prints one line of JSON, and exits. `cargo xtask bench etcd` runs them all.
 
 use std::net::SocketAddr;
@@ -6,17 +6,14 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use clap::{Parser, Subcommand};
+use clap::{Args, Subcommand};
 use etcd::proto::etcdserverpb::{RangeRequest, RangeResponse};
 use testkit::keys::connection::{Connection, Method};
 use testkit::keys::{calls, key, log, overwrite, watchers};
 use tree::{Value, json};
 
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
-
-#[derive(Parser)]
-struct Cli {
+#[derive(Args)]
+pub struct Options {
     /// The etcd members; clients are spread over them
     #[arg(long, value_name = "ADDRESS:PORT")]
     server: Vec<SocketAddr>,
@@ -52,8 +49,8 @@ enum Command {
     },
 }
 
-fn main() -> Result<()> {
-    let Cli { server, command } = Cli::parse();
+pub fn run(options: Options) -> Result<()> {
+    let Options { server, command } = options;
     // One thread, which leaves the other core to the server.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let first = || server.first().copied().context("--server is missing");

@@ -1,4 +1,4 @@
-//! `load`: a load generator for one local API server. Each command runs one measurement, prints one line of
+//! `testkit load`: a load generator for one local API server. Each command runs one measurement, prints one line of
 //! JSON, and exits. `cargo xtask bench` runs them all.
 
 use std::net::SocketAddr;
@@ -6,13 +6,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
-use clap::{Parser, Subcommand};
+use clap::{Args, Subcommand};
 use testkit::connection::{Form, Target};
 use testkit::requests::{FILLED_COLLECTION, Load};
 use testkit::{collections, custom_resources, pod_objects, pods, requests, rollout, start, watchers};
 
-#[derive(Parser)]
-struct Cli {
+#[derive(Args)]
+pub struct Options {
     /// The API server
     #[arg(long, value_name = "ADDRESS:PORT")]
     server: SocketAddr,
@@ -178,8 +178,8 @@ enum Command {
     },
 }
 
-fn main() -> Result<()> {
-    let Cli { server, pki, command } = Cli::parse();
+pub fn run(options: Options) -> Result<()> {
+    let Options { server, pki, command } = options;
     let target = Target::new(server, &pki)?;
     // One thread, which leaves the other core to the server.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

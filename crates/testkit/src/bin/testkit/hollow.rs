@@ -1,4 +1,4 @@
-//! `hollow`: runs hollow nodes, or a TCP proxy that periodically cuts connections to an API server. Runs
+//! `testkit hollow`: runs hollow nodes, or a TCP proxy that periodically cuts connections to an API server. Runs
 //! until it is killed.
 
 use std::net::SocketAddr;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use clap::{Parser, Subcommand};
+use clap::{Args, Subcommand};
 use client::{Access, Client, HttpTransport};
 use linux::time::{SystemClock, SystemEntropy};
 use testkit::hollow::HollowNode;
@@ -16,8 +16,8 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-#[derive(Parser)]
-struct Cli {
+#[derive(Args)]
+pub struct Options {
     #[command(subcommand)]
     command: Command,
 }
@@ -42,9 +42,9 @@ enum Command {
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<()> {
+pub async fn run(options: Options) -> Result<()> {
     tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false).init();
-    match Cli::parse().command {
+    match options.command {
         Command::Nodes { kubeconfigs } => nodes(&kubeconfigs).await,
         Command::Gate { listen, to, every } => {
             let listener =

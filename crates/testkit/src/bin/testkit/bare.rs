@@ -1,4 +1,4 @@
-//! `bare`: a baseline server that only moves bytes. It shows how much of a request's cost on this machine is
+//! `testkit bare`: a baseline server that only moves bytes. It shows how much of a request's cost on this machine is
 //! transport and disk.
 //!
 //! It uses the API server's TLS, HTTP/2 and allocator. It reads a request and responds with fixed bytes.
@@ -14,7 +14,7 @@ use anyhow::{Context as _, Result};
 use apiserver::connection::trust;
 use apiserver::server::tls;
 use bytes::Bytes;
-use clap::Parser;
+use clap::Args;
 use http::{Method, Request, Response};
 use http_body_util::{BodyExt as _, Full};
 use http_plumbing::server::{CoalescingStream, ConnectionTask, ReadAhead, StreamExecutor};
@@ -23,12 +23,8 @@ use hyper_util::{rt::TokioIo, server::conn::auto};
 use rustls::ServerConfig;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use tikv_jemallocator::Jemalloc;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
-
-#[global_allocator]
-static ALLOCATOR: Jemalloc = Jemalloc;
 
 /// Response sizes in bytes, rounded down: the ConfigMap of `load get`, and the Deployment of `load apply`.
 const GET_RESPONSE_BYTES: usize = 600;
@@ -41,8 +37,8 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// Maximum number of writes that share a sync.
 const MAX_BATCH: usize = 64;
 
-#[derive(Parser)]
-struct Cli {
+#[derive(Args)]
+pub struct Options {
     /// Port to listen on, at 127.0.0.1
     port: u16,
     /// Directory with apiserver.crt and apiserver.key
@@ -55,8 +51,8 @@ struct Cli {
 type Write = oneshot::Sender<()>;
 
 #[tokio::main]
-async fn main() -> Result<()> {
-    let Cli { port, pki, log } = Cli::parse();
+pub async fn run(options: Options) -> Result<()> {
+    let Options { port, pki, log } = options;
     let config =
         server_config(&pki).with_context(|| format!("reading the certificate in {}", pki.display()))?;
     let file = File::create_new(&log).with_context(|| format!("making {}", log.display()))?;
