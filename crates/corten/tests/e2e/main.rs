@@ -1,6 +1,6 @@
 //! End-to-end tests: the real kubectl against freshly started clusters with real containers.
 //!
-//! Each test has its own machine and cluster, and runs many steps; the last step printed is the one that failed. Start
+//! Most tests have their own machine and cluster, and run many steps; the last step printed is the one that failed. Start
 //! reading in `cluster.rs`, which starts and removes clusters and runs programs with a timeout.
 
 mod access;
@@ -69,6 +69,7 @@ mod servers;
 mod service;
 mod shared_manifests;
 mod shutdown;
+mod standalone;
 mod streaming;
 mod supervision;
 mod task_panics;
@@ -82,6 +83,3 @@ mod undo_namespace;
 mod unprivileged;
 mod volumes;
 mod why;
-
-// For `task_panics`, which the test of the standalone components shares.
-use cluster::eventually;

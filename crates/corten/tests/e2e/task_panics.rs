@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use crate::eventually;
+use crate::cluster::eventually;
 
 /// Names the socket on which a debug build takes these orders.
 pub const SOCKET_VARIABLE: &str = "CORTEN_TEST_PANIC_SOCKET";

@@ -4,11 +4,6 @@
 //! Start reading at the test at the end. The code above it sets up and removes the certificates, network and
 //! container runtime.
 
-#[path = "e2e/ports.rs"]
-mod ports;
-#[path = "e2e/task_panics.rs"]
-mod task_panics;
-
 use std::fs::File;
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpStream};
@@ -21,15 +16,14 @@ use base64::engine::general_purpose::STANDARD;
 use cri::containerd::{self, Containerd, Images};
 use network::cni;
 use pki::issue::{self, CertKeyPair, CertificateAuthority, Subject};
-use ports::free_port;
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
-const CORTEN: &str = env!("CARGO_BIN_EXE_corten");
+use crate::cluster::{CORTEN, eventually, free_port, step};
+use crate::task_panics;
+
 const IMAGE: &str = "components.local/busybox:1";
 const NODE: &str = "node-a";
-/// Only ends a hanging test; it is not a performance bound.
-const TIMEOUT: Duration = Duration::from_secs(90);
 
 const WEB: &str = r#"
 apiVersion: apps/v1
@@ -63,10 +57,6 @@ metadata: {name: old-token, annotations: {kubernetes.io/service-account.name: de
 type: kubernetes.io/service-account-token
 "#;
 
-fn step(name: &str) {
-    eprintln!("--- {name}");
-}
-
 fn plugins() -> Option<PathBuf> {
     ["/opt/cni/bin", "/usr/lib/cni"].map(PathBuf::from).into_iter().find(|dir| dir.join("bridge").is_file())
 }
@@ -82,17 +72,6 @@ fn can_run_cluster() -> bool {
 }
 
 #[track_caller]
-fn eventually<T>(what: &str, mut ask: impl FnMut() -> Result<T, String>) -> T {
-    let begin = Instant::now();
-    loop {
-        match ask() {
-            Ok(found) => return found,
-            Err(error) if begin.elapsed() > TIMEOUT => panic!("{what}: timed out: {error}"),
-            Err(_) => std::thread::sleep(Duration::from_millis(200)),
-        }
-    }
-}
-
 /// The API server is at the bridge's address, which the machine's HTTP proxy cannot reach.
 fn without_proxy(command: &mut Command) -> &mut Command {
     for name in ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy"] {
@@ -597,7 +576,7 @@ fn page(url: &str, args: &[&str]) -> (String, String) {
 
 #[test]
 fn five_programs() {
-    if !can_run_cluster() || !life::own_machine::enter(env!("CARGO_BIN_EXE_corten")) {
+    if !can_run_cluster() || !life::own_machine::enter(CORTEN) {
         return;
     }
     let mut m = Machine::new();

@@ -125,7 +125,7 @@ fn evaluate_case(line: &Json) -> Vec<(&'static str, Json)> {
 }
 
 fn check(name: &str, table: &str) {
-    let cases: Json = serde_json::from_str(include_str!("tables/cases.json")).unwrap();
+    let cases: Json = serde_json::from_str(include_str!("../tables/cases.json")).unwrap();
     let mut wrong = String::new();
     let mut count = 0;
     for (number, text) in table.lines().enumerate() {
@@ -162,20 +162,20 @@ fn check(name: &str, table: &str) {
 
 #[test]
 fn language() {
-    check("language", include_str!("tables/language.jsonl"));
+    check("language", include_str!("../tables/language.jsonl"));
 }
 
 #[test]
 fn faults() {
-    check("faults", include_str!("tables/faults.jsonl"));
+    check("faults", include_str!("../tables/faults.jsonl"));
 }
 
 #[test]
 fn libraries() {
-    check("libraries", include_str!("tables/libraries.jsonl"));
+    check("libraries", include_str!("../tables/libraries.jsonl"));
 }
 
 #[test]
 fn data() {
-    check("data", include_str!("tables/data.jsonl"));
+    check("data", include_str!("../tables/data.jsonl"));
 }

@@ -51,7 +51,7 @@ fn the_addresses_of_libraries_functions_are_read_only() {
 /// `cargo install` does not read `.cargo/config.toml`, which gives the same settings to the benchmarks.
 #[test]
 fn the_allocator_settings_are_in_the_program_itself() {
-    let cargo_config = include_str!("../../../.cargo/config.toml");
+    let cargo_config = include_str!("../../../../../.cargo/config.toml");
     let settings =
         cargo_config.lines().find_map(|line| line.strip_prefix("JEMALLOC_SYS_WITH_MALLOC_CONF = ")).unwrap();
     let mut corten = Command::new(env!("CARGO_BIN_EXE_corten"));
