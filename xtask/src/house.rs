@@ -3,6 +3,7 @@
 mod formats;
 mod layers;
 mod names;
+mod targets;
 mod words;
 
 use std::collections::BTreeMap;
@@ -96,8 +97,14 @@ const LONGEST_FILE: usize = 1000;
 
 /// One message for each violation.
 fn violations() -> Result<Vec<String>> {
-    let mut found =
-        [formats::violations()?, layers::violations()?, names::violations()?, words::violations()?].concat();
+    let mut found = [
+        formats::violations()?,
+        layers::violations()?,
+        names::violations()?,
+        targets::violations()?,
+        words::violations()?,
+    ]
+    .concat();
     let rules: BTreeMap<&str, &str> = MAY_DEPEND.iter().copied().collect();
     let own: Vec<String> = crates()?;
     for name in &own {
