@@ -231,7 +231,6 @@ impl Extension {
         let (authority, front_proxy) = (Signer::new(), Signer::new());
         let identity = SingleCertAndKey::from(front_proxy.sign("front-proxy-client", &[]));
         config.aggregator = apiservices::Config { identity: Some(Arc::new(identity)), ..Default::default() };
-        config.request_timeout = Duration::from_secs(3);
         let names = Names {
             group: vec!["X-Groups".into()],
             extra_prefix: vec!["X-More-".into()],
@@ -620,7 +619,9 @@ async fn discovery_is_read_until_it_comes_and_again_after_an_absence() {
 
 #[tokio::test]
 async fn hostile_servers() {
-    let e = Extension::new().await;
+    let mut config = access::config(true);
+    config.request_timeout = Duration::from_secs(3);
+    let e = Box::pin(Extension::with(config)).await;
     // With invalid or oversized documents the server stays available, and other APIs are unaffected.
     *e.mode.lock().unwrap() = Mode::Lies;
     e.register().await;

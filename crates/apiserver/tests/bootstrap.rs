@@ -120,7 +120,8 @@ async fn a_server_whose_lease_has_run_out_counts_as_the_others_do() {
 
 /// Waits until a GET returns the expected object.
 pub async fn until(world: &World, path: &str, good: impl Fn(&Value) -> bool) {
-    for _ in 0..400 {
+    let begin = tokio::time::Instant::now();
+    while begin.elapsed() < crate::world::POLL_TIMEOUT {
         let response = world.get(path).await;
         if response.code == 200 && good(&response.json()) {
             return;

@@ -60,7 +60,8 @@ pub async fn serving(definition: Value) -> World {
 
 /// Polls until the status code is as expected, and fails the test on timeout.
 async fn until(world: &World, path: &str, right: impl Fn(u16) -> bool) {
-    for _ in 0..500 {
+    let begin = tokio::time::Instant::now();
+    while begin.elapsed() < crate::world::POLL_TIMEOUT {
         if right(world.get(path).await.code) {
             return;
         }

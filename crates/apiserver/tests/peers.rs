@@ -82,7 +82,8 @@ impl Cluster {
 
 /// Waits until the first server returns this code for the candidates.
 async fn until(world: &World, code: u16) {
-    for _ in 0..1000 {
+    let begin = tokio::time::Instant::now();
+    while begin.elapsed() < crate::world::POLL_TIMEOUT {
         if world.get(CANDIDATES).await.code == code {
             return;
         }

@@ -579,7 +579,8 @@ async fn custom_kinds() {
         let definition = json!({"metadata": {"name": format!("{plural}.example.com")}, "spec": {"group": "example.com",
             "scope": scope, "names": {"plural": plural, "kind": kind}, "versions": [version("v1", true), version("v2", false)]}});
         w.post("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition).await.ok();
-        for _ in 0..500 {
+        let begin = tokio::time::Instant::now();
+        while begin.elapsed() < crate::world::POLL_TIMEOUT {
             if w.get(&format!("/apis/example.com/v1/{plural}")).await.code == 200 {
                 break;
             }

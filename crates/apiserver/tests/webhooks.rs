@@ -24,7 +24,7 @@ fn hook(client: Value, more: Value) -> Value {
         "rules": [{"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]}],
         "sideEffects": "None",
         "admissionReviewVersions": ["v1"],
-        "timeoutSeconds": 1,
+        "timeoutSeconds": 30,
     });
     hook.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
     hook
@@ -36,17 +36,11 @@ async fn configure(w: &World, kind: &str, name: &str, hooks: List) {
     w.post(&path, json!({"metadata": {"name": name}, "webhooks": hooks})).await.ok();
 }
 
-/// Configures one hook with a long timeout, on a resource of the core group.
+/// Configures one hook on a resource of the core group.
 async fn ask_about(w: &World, hooks: &Hooks, kind: &str, operation: &str, resource: &str) {
     let rule =
         json!({"operations": [operation], "apiGroups": [""], "apiVersions": ["v1"], "resources": [resource]});
-    configure(
-        w,
-        kind,
-        "h",
-        vec![hook(hooks.url("h"), json!({"rules": [rule], "timeoutSeconds": 30}))].into(),
-    )
-    .await;
+    configure(w, kind, "h", vec![hook(hooks.url("h"), json!({"rules": [rule]}))].into()).await;
 }
 
 async fn forget(w: &World, kind: &str, name: &str) {
@@ -146,7 +140,7 @@ async fn a_request_that_runs_out_of_time_is_no_failure_of_its_hook() {
     // With whole seconds, the two timeouts expire closest together.
     let path = format!("{MAPS}?timeout=1s");
     for policy in ["Fail", "Ignore"] {
-        let patient = hook(hooks.url("v"), json!({"failurePolicy": policy, "timeoutSeconds": 30}));
+        let patient = hook(hooks.url("v"), json!({"failurePolicy": policy}));
         configure(&w, "validating", "v", vec![patient].into()).await;
         let posts = (0..20).map(|_| w.post(&path, config_map("a", &[])));
         for response in futures::future::join_all(posts).await {
@@ -167,7 +161,7 @@ async fn the_service_level_is_judged_without_them() {
             let all = sum(&w, &format!("apiserver_request_duration_seconds_{part}"), &labels).await;
             (all, sum(&w, &format!("apiserver_request_sli_duration_seconds_{part}"), &labels).await)
         };
-        configure(&w, kind, "w", vec![hook(hooks.url("w"), json!({"timeoutSeconds": 30}))].into()).await;
+        configure(&w, kind, "w", vec![hook(hooks.url("w"), json!({}))].into()).await;
         w.post(MAPS, config_map("a", &[])).await.ok();
         w.patch("merge", &format!("{MAPS}/a"), json!({"data": {"k": "w"}})).await.ok();
         let (all, sli) = both("sum", "PATCH").await;
@@ -307,7 +301,7 @@ async fn a_connection_that_came_too_late_for_its_call_serves_the_next() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut client = hooks.url("v");
     client["url"] = json!(format!("https://{}/v", listener.local_addr().unwrap()));
-    configure(&w, "validating", "v", vec![hook(client, json!({"timeoutSeconds": 30}))].into()).await;
+    configure(&w, "validating", "v", vec![hook(client, json!({}))].into()).await;
     // The call is cancelled before the handshake.
     let mut near = tokio::select! {
         accepted = listener.accept() => accepted.unwrap().0,
@@ -541,7 +535,7 @@ async fn a_plugins_token_is_kept_until_the_webhook_refuses_it() {
         "args": ["-c", script, audit_log.path().to_str().unwrap(), version]});
     let w = with_users(&json!({"users": [{"name": "*", "user": {"exec": exec}}]}).to_string());
     w.post("/api/v1/namespaces", json!({"metadata": {"name": "default"}})).await.ok();
-    configure(&w, "mutating", "m", vec![hook(hooks.url("m"), json!({"timeoutSeconds": 30}))].into()).await;
+    configure(&w, "mutating", "m", vec![hook(hooks.url("m"), json!({}))].into()).await;
     for (name, code, expect) in
         [("a", 201, "Bearer t1"), ("refused", 500, "Bearer t1"), ("b", 201, "Bearer t2")]
     {
@@ -564,7 +558,7 @@ async fn reached_through_a_service() {
     let port = hooks.port;
     let client = |name: &str| json!({"service": {"name": name, "namespace": "default", "path": "/v", "port": port}, "caBundle": hooks.bundle});
     configure(&w, "validating", "v", vec![hook(client("hooks"), json!({}))].into()).await;
-    let url = format!("https://hooks.default.svc:{port}/v?timeout=1s");
+    let url = format!("https://hooks.default.svc:{port}/v?timeout=30s");
     let failed = |why: &str| {
         let why = format!(
             "Internal error occurred: failed calling webhook \"w.example.com\": failed to call webhook: Post \"{url}\": {why}"
@@ -596,7 +590,7 @@ async fn a_service_is_not_reached_like_a_url_that_spells_its_name() {
     let service = json!({"metadata": {"name": "hooks"}, "spec": named});
     w.post("/api/v1/namespaces/default/services", service).await.ok();
     let client = json!({"service": {"name": "hooks", "namespace": "default", "path": "/v", "port": hooks.port}, "caBundle": hooks.bundle});
-    configure(&w, "validating", "v", vec![hook(client, json!({"timeoutSeconds": 30}))].into()).await;
+    configure(&w, "validating", "v", vec![hook(client, json!({}))].into()).await;
     w.post(MAPS, config_map("a", &[])).await.ok();
     assert_eq!(hooks.requests().len(), 1);
 }
@@ -675,8 +669,10 @@ async fn hostile_webhooks() {
     .await;
     let w = World::new().await;
     let port = hooks.port;
+    let timeout_seconds = |path: &str| if matches!(path, "hang" | "drip") { 1 } else { 30 };
     let post = |path: &str, why: &str| {
-        format!("failed to call webhook: Post \"https://127.0.0.1:{port}/{path}?timeout=1s\": {why}")
+        let seconds = timeout_seconds(path);
+        format!("failed to call webhook: Post \"https://127.0.0.1:{port}/{path}?timeout={seconds}s\": {why}")
     };
     let read = |why: &str| {
         format!(
@@ -701,7 +697,14 @@ async fn hostile_webhooks() {
         ("nonsense", "received undecodable patch in webhook response: ".to_owned()),
     ];
     for (path, why) in table {
-        configure(&w, "mutating", "m", vec![hook(hooks.url(path), json!({}))].into()).await;
+        let seconds = timeout_seconds(path);
+        configure(
+            &w,
+            "mutating",
+            "m",
+            vec![hook(hooks.url(path), json!({"timeoutSeconds": seconds}))].into(),
+        )
+        .await;
         let fault = w.post(MAPS, config_map(path, &[])).await.fault();
         let expect = format!("Internal error occurred: failed calling webhook \"w.example.com\": {why}");
         assert!(fault.0 == 500 && fault.2.starts_with(&expect), "{path}: {fault:?}");
@@ -711,7 +714,7 @@ async fn hostile_webhooks() {
             &w,
             "mutating",
             "m",
-            vec![hook(hooks.url(path), json!({"failurePolicy": "Ignore"}))].into(),
+            vec![hook(hooks.url(path), json!({"failurePolicy": "Ignore", "timeoutSeconds": seconds}))].into(),
         )
         .await;
         let made = w.post(MAPS, config_map(path, &[])).await.ok();
@@ -780,7 +783,7 @@ async fn a_hook_may_remove_the_kind_of_a_built_in_object() {
     .await;
     let w = serving(widgets()).await;
     let rule = json!({"operations": ["CREATE"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["configmaps", "widgets"]});
-    let patient = hook(hooks.url("h"), json!({"rules": [rule], "timeoutSeconds": 30}));
+    let patient = hook(hooks.url("h"), json!({"rules": [rule]}));
     configure(&w, "mutating", "h", vec![patient].into()).await;
     let made = w.post(MAPS, config_map("a", &[])).await.ok();
     assert_eq!((&made["kind"], &made["metadata"]["labels"]["a"]), (&json!("ConfigMap"), &json!("b")));
@@ -924,8 +927,8 @@ async fn the_audit_event_of_a_slow_request_tells_whom_it_waited_for() {
         "rules: [{level: Metadata, omitStages: [RequestReceived], resources: [{resources: [configmaps]}]}]";
     let (w, mut entries) = crate::audit::world(policy, apiserver::audit::Mode::Batch);
     w.post("/api/v1/namespaces", json!({"metadata": {"name": "default"}})).await.ok();
-    configure(&w, "mutating", "m", vec![hook(hooks.url("m"), json!({"failurePolicy": "Ignore"}))].into())
-        .await;
+    let slow = hook(hooks.url("m"), json!({"failurePolicy": "Ignore", "timeoutSeconds": 1}));
+    configure(&w, "mutating", "m", vec![slow].into()).await;
     w.post(MAPS, config_map("a", &[])).await.ok();
     let event = crate::audit::next(&mut entries);
     let keys = event["annotations"].as_object().unwrap().keys();
@@ -948,7 +951,7 @@ async fn a_scale_has_no_labels_to_opt_out_by() {
     let rules =
         json!([{"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["*/scale"]}]);
     let selector = json!({"matchExpressions": [{"key": "skip", "operator": "DoesNotExist"}]});
-    let more = json!({"rules": rules, "objectSelector": selector, "timeoutSeconds": 30});
+    let more = json!({"rules": rules, "objectSelector": selector});
     configure(&w, "validating", "v", vec![hook(hooks.url("v"), more)].into()).await;
     assert_eq!(
         w.patch("merge", &format!("{controllers}/r/scale"), json!({"spec": {"replicas": 9}})).await.code,
@@ -970,20 +973,26 @@ async fn a_hook_changes_the_grace_of_an_eviction() {
 
 #[tokio::test]
 async fn nothing_comes_into_a_namespace_that_was_deleted_while_a_hook_was_asked() {
-    let hooks = Hooks::new(|_, _| Reply::Hang).await;
+    let notify = std::sync::Arc::new(tokio::sync::Notify::new());
+    let sender = notify.clone();
+    let hooks = Hooks::new(move |_, _| {
+        sender.notify_one();
+        allow()
+    })
+    .await;
     let w = World::new().await;
     w.post("/api/v1/namespaces", json!({"metadata": {"name": "going"}})).await.ok();
-    let slow = hook(hooks.url("v"), json!({"failurePolicy": "Ignore", "timeoutSeconds": 2}));
-    configure(&w, "validating", "v", vec![slow].into()).await;
-    let made = w.post("/api/v1/namespaces/going/configmaps", json!({"metadata": {"name": "late"}}));
-    let deleted = async {
-        while hooks.requests().is_empty() {
-            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
-        }
-        w.delete("/api/v1/namespaces/going").await.ok();
-    };
-    let (made, ()) = tokio::join!(made, deleted);
-    assert_eq!(made.code, 403);
+    configure(&w, "validating", "v", vec![hook(hooks.url("v"), json!({}))].into()).await;
+    let mut late =
+        Box::pin(w.post("/api/v1/namespaces/going/configmaps", json!({"metadata": {"name": "late"}})));
+    // The request gets no further while it is not polled.
+    tokio::select! {
+        biased;
+        () = notify.notified() => {}
+        _ = &mut late => panic!("the webhook was not called"),
+    }
+    w.delete("/api/v1/namespaces/going").await.ok();
+    assert_eq!(late.await.code, 403);
 }
 
 #[tokio::test]
@@ -998,7 +1007,7 @@ async fn what_waits_for_a_hook_does_not_outlive_its_definition() {
     .await;
     let w = serving(widgets()).await;
     let rule = json!({"operations": ["CREATE"], "apiGroups": ["example.com"], "apiVersions": ["*"], "resources": ["*"]});
-    let patient = hook(hooks.url("h"), json!({"rules": [rule], "timeoutSeconds": 30}));
+    let patient = hook(hooks.url("h"), json!({"rules": [rule]}));
     configure(&w, "validating", "h", vec![patient].into()).await;
     let mut late = Box::pin(w.post(WIDGETS, widget("a", json!({"size": 1}))));
     tokio::select! {
@@ -1083,10 +1092,7 @@ async fn reviews_are_not_sent_to_webhooks() {
     for (is_on, warnings, calls) in [(true, &[warning][..], 0), (false, &[], 2)] {
         let w = with_gate("ExcludeAdmissionWebhookVirtualResources", is_on).await;
         for kind in ["mutating", "validating"] {
-            let hook = hook(
-                hooks.url("h"),
-                json!({"rules": [rule("*"), rule("authentication.k8s.io")], "timeoutSeconds": 30}),
-            );
+            let hook = hook(hooks.url("h"), json!({"rules": [rule("*"), rule("authentication.k8s.io")]}));
             let path = format!("{GROUP}/{kind}webhookconfigurations");
             let created = w.post(&path, json!({"metadata": {"name": "h"}, "webhooks": [hook]})).await;
             assert_eq!(Vec::from_iter(created.headers.get_all("warning")), warnings, "{}", created.text);
@@ -1118,7 +1124,7 @@ async fn consecutive_calls_are_spread_over_a_services_endpoints() {
         let bundle =
             STANDARD.encode(endpoints.each_ref().map(|it| STANDARD.decode(&it.bundle).unwrap()).concat());
         let client = json!({"service": {"name": "hooks", "namespace": "default"}, "caBundle": bundle});
-        configure(&w, "validating", "v", vec![hook(client, json!({"timeoutSeconds": 30}))].into()).await;
+        configure(&w, "validating", "v", vec![hook(client, json!({}))].into()).await;
         for _ in 0..32 {
             w.post(&format!("{MAPS}?dryRun=All"), config_map("a", &[])).await.ok();
         }

@@ -49,6 +49,9 @@ pub struct World {
     _directory: tempfile::TempDir,
 }
 
+/// How long a test polls for an event. It only ends a test that hangs.
+pub const POLL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(120);
+
 /// A response.
 pub struct TestResponse {
     pub code: u16,

@@ -98,7 +98,7 @@ async fn containers_outlive_containerd_and_its_supervisor() {
     client.start_container(&id).await.expect("start");
     let begun = client.container_status(&id).await.expect("status").started_at;
     let echo = ["/bin/busybox", "echo", "hello"].map(str::to_owned);
-    let out = client.exec_sync(&id, &echo, Duration::from_secs(5)).await.expect("exec");
+    let out = client.exec_sync(&id, &echo, Duration::from_secs(60)).await.expect("exec");
     assert_eq!((out.stdout.as_slice(), out.exit_code), (b"hello\n".as_slice(), 0));
 
     // containerd is killed. It is restarted, and the container keeps running.

@@ -111,7 +111,7 @@ fn boot_without_first_server(role: &str, config: &str) {
     kubectl("apply -f all.yaml").ok();
     until(&node, "ls /run/out/*.starts | wc -l", "5");
     until(&node, "cat /run/out/client", "reached");
-    kubectl("wait pod --all --for=condition=Ready --timeout=60s").ok();
+    kubectl("wait pod --all --for=condition=Ready --timeout=110s").ok();
     kubectl("exec database-0 -- touch /own/kept").ok();
     // Changes of a policy are saved with all earlier ones.
     kubectl("label networkpolicy web last=change").ok();

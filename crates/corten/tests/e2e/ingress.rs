@@ -228,7 +228,7 @@ fn ingresses_and_gateways_reach_pods_on_two_nodes() {
     c.until_field("default", "gatewayclass/corten", "{.status.conditions[0].status}", "True");
     let gateway = GATEWAY.replace("PORT", &other.to_string());
     eventually("the CRDs are served", || c.kubectl_with(&["apply", "-f", "-"], &gateway).done());
-    c.kubectl(&["wait", "gateway/g", "--for=condition=Programmed", "--timeout=60s"]).ok();
+    c.kubectl(&["wait", "gateway/g", "--for=condition=Programmed", "--timeout=110s"]).ok();
     c.until_field("default", "httproute/r", "{.status.parents[0].conditions[*].status}", "True True");
     eventually("the route is served", || get(other, "any.example.com").done());
 

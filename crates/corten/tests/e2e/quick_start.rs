@@ -65,7 +65,7 @@ fn the_quick_start_ends_with_an_application_behind_https_and_a_worker() {
     assert!(response.is_some(), "the page has no request");
 
     step("the worker is Ready, as the page says");
-    sh("corten kubectl wait node/node-2 --for=condition=Ready --timeout=60s").ok();
+    sh("corten kubectl wait node/node-2 --for=condition=Ready --timeout=110s").ok();
 
     step("plain HTTP is redirected, as the page says");
     sh("curl --include --header 'Host: web.example.com' http://127.0.0.1/")

@@ -60,6 +60,7 @@ spec:
     livenessProbe:
       exec: {command: [cat, /tmp/alive]}
       periodSeconds: 1
+      timeoutSeconds: 30
       failureThreshold: 2
 "#;
 

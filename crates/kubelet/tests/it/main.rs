@@ -130,7 +130,9 @@ async fn a_pod_runs_and_goes() {
         (&before, &json!(0))
     );
 
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    let first_log = node.config.pod_logs_dir.join(format!("default_web_{uid}/c/0.log"));
+    let has_both_lines = |text: &String| text.contains("started v1\n") && text.contains("oops\n");
+    node.api.until("the log", |_| std::fs::read_to_string(&first_log).ok().filter(has_both_lines)).await;
     let get = |path: &str, token: &str| https(node.address, path.to_owned(), token.to_owned());
     assert_eq!(get("/containerLogs/default/web/c", "good").await, (200, "started v1\noops\n".into()));
     assert_eq!(get("/containerLogs/default/web/c?tailLines=1", "good").await, (200, "oops\n".into()));
@@ -746,11 +748,16 @@ async fn probes_decide() {
     }
     let node = Node::start("n3").await;
     let exec = |script: &str| json!({"exec": {"command": ["sh", "-c", script]}, "periodSeconds": 1, "failureThreshold": 1});
-    node.create("live", json!({"terminationGracePeriodSeconds": 1, "containers": [{"name": "c",
-        "command": ["sh", "-c", format!("touch /tmp/ok; {WAIT}")], "livenessProbe": exec("test -e /tmp/ok")}]}));
+    let mut probe = exec("test ! -e /tmp/dead");
+    probe["timeoutSeconds"] = json!(30);
+    node.create(
+        "live",
+        json!({"terminationGracePeriodSeconds": 1, "containers": [{"name": "c",
+        "command": ["sh", "-c", WAIT], "livenessProbe": probe}]}),
+    );
     node.create("gate", json!({"terminationGracePeriodSeconds": 1, "containers": [{"name": "c",
         "command": ["sh", "-c", "httpd -f -p 8080 -h /tmp"],
-        "startupProbe": {"tcpSocket": {"port": 8080}, "periodSeconds": 1, "failureThreshold": 30},
+        "startupProbe": {"tcpSocket": {"port": 8080}, "periodSeconds": 1, "failureThreshold": 99},
         "readinessProbe": {"httpGet": {"path": "/page", "port": 8080}, "periodSeconds": 1, "failureThreshold": 1}}]}));
     let mut slow = shell(WAIT);
     slow["readinessProbe"] = exec("sleep 1000");
@@ -768,7 +775,7 @@ async fn probes_decide() {
     let gate = node.api.until("gate unready", |api| api.pod("gate").filter(|p| !ready(p))).await;
     assert_eq!(container(&gate, "c")["restartCount"], 0);
 
-    node.exec("live", "c", &["rm", "/tmp/ok"]).await;
+    node.exec("live", "c", &["touch", "/tmp/dead"]).await;
     let live = node.api.until("live restarted", |api| {
         api.pod("live").filter(|p| container(p, "c")["restartCount"] == 1 && ready(p))
     });

@@ -466,7 +466,8 @@ fn proxy_follows_the_api() {
         let shutdown = CancellationToken::new();
         let running = start(proxy, &shutdown);
         let until = async |what: &str, ask: &dyn Fn() -> Option<String>, want: Option<&str>| {
-            for _ in 0..50 {
+            let begin = tokio::time::Instant::now();
+            while begin.elapsed() < Duration::from_secs(60) {
                 if ask().as_deref() == want {
                     return;
                 }

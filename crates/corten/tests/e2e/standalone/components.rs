@@ -19,7 +19,7 @@ use pki::issue::{self, CertKeyPair, CertificateAuthority, Subject};
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
-use crate::cluster::{CORTEN, eventually, free_port, step};
+use crate::cluster::{CORTEN, TIMEOUT, eventually, free_port, step};
 use crate::task_panics;
 
 const IMAGE: &str = "components.local/busybox:1";
@@ -103,7 +103,7 @@ impl Program {
         let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGTERM);
         let begin = Instant::now();
         while matches!(self.child.try_wait(), Ok(None)) {
-            if begin.elapsed() > Duration::from_secs(20) {
+            if begin.elapsed() > *TIMEOUT {
                 let _ = self.child.kill();
                 let _ = self.child.wait();
                 eprintln!("{} did not end by itself", self.name);

@@ -103,7 +103,7 @@ await step("a backup operator sees only the backups, and cannot restore", async 
   const bob = await openAs(`${HOME}/bob.conf`);
   await userOf(bob).follows("Cluster");
   await userOf(bob).button("Back up now").waitFor();
-  assert.deepEqual(await tabsOf(bob).allInnerTexts(), ["Backups"]);
+  await eventually(async () => assert.deepEqual(await tabsOf(bob).allInnerTexts(), ["Backups"]));
   assert.equal(await bob.getByRole("button", { name: /^Restore/ }).count(), 0);
   await bob.close();
 });

@@ -211,7 +211,7 @@ await step("a pod's default container, missing references, and a successor with 
   await sees("log of proxy");
   await follows("Related");
   await sees("missing ConfigMap", ".graph");
-  assert.equal(await page.locator(".graph-node:is(.missing, .unknown)").count(), 1);
+  await eventually(async () => assert.equal(await page.locator(".graph-node:is(.missing, .unknown)").count(), 1));
   await follows("Terminal");
   const terminal = page.frameLocator("iframe");
   await terminal.getByText("/ #").first().waitFor();
@@ -222,7 +222,7 @@ await step("a pod's default container, missing references, and a successor with 
   await sees("Pod two is gone");
   await follows("Events");
   await sees("Scheduled");
-  assert.equal(await page.getByText("Scheduled", { exact: true }).count(), 1);
+  await eventually(async () => assert.equal(await page.getByText("Scheduled", { exact: true }).count(), 1));
   kubectl("delete pod two");
 });
 

@@ -28,7 +28,8 @@ await step("the overview works, and what needs Corten is not offered", async () 
   await sees("No metrics");
   await sees("Helm releases");
   await showsNoError();
-  assert.deepEqual(await page.locator("a[href^='#/-/']").allInnerTexts(), ["Helm releases", "Create"]);
+  const links = page.locator("a[href^='#/-/']");
+  await eventually(async () => assert.deepEqual(await links.allInnerTexts(), ["Helm releases", "Create"]));
   assert.equal(await page.getByText("Recent changes").count(), 0);
 });
 
