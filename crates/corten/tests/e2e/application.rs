@@ -125,7 +125,9 @@ pub fn pods(c: &Cluster) -> Vec<String> {
 
 #[test]
 fn application() {
-    let Some(c) = Cluster::start() else { return };
+    let Some(c) = Cluster::prepare(&[]) else { return };
+    c.add_second_image();
+    c.up().ok();
     deploy(&c);
     reading(&c);
     discovering(&c);

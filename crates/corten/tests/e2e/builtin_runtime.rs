@@ -62,6 +62,7 @@ fn a_node_changes_its_runtime_and_outlives_corten() {
         let registry = Registry::start(None);
         let mirror = format!("--registry-mirror=mirrored.test=http://{}", registry.address);
         let c = Cluster::prepare(&[&mirror, "--runtime-handler=runsc=runc"]).unwrap();
+        c.add_second_image();
         let nat = || run(Command::new(find("iptables").unwrap()).args(["-t", "nat", "-S"]), "").ok().out;
         let fetch = || run(Command::new("curl").args(["-sSm3", "--noproxy", "*", "127.0.0.1:8080/f"]), "");
 

@@ -18,7 +18,7 @@ pub use prerequisites::find;
 pub const CORTEN: &str = env!("CARGO_BIN_EXE_corten");
 /// The image that all pods of these tests run.
 pub const IMAGE: &str = "e2e.local/busybox:1";
-/// The same with another name, for updates.
+/// The same with another name, for updates. Only a test that needs it adds it.
 pub const IMAGE_2: &str = "e2e.local/busybox:2";
 
 /// How long a command may take, and how long [`eventually`] waits. It only ends a hanging test; it is not a
@@ -37,18 +37,22 @@ pub fn step(name: &str) {
     eprintln!("--- {} s: {name}", FIRST.elapsed().as_secs());
 }
 
-/// Retries a check until it succeeds. The pauses grow, since a check often costs more CPU time than the cluster.
+/// Retries a check until it succeeds. The pauses grow with the wait and with the check's own duration, since a check
+/// often costs more CPU time than the cluster.
 #[track_caller]
 pub fn eventually<T, E: Display>(what: &str, mut ask: impl FnMut() -> Result<T, E>) -> T {
     let begin = Instant::now();
     loop {
+        let attempt = Instant::now();
         match ask() {
             Ok(found) => return found,
             Err(error) if begin.elapsed() > *TIMEOUT => {
                 panic!("{what}: not so after {} s; last error: {error}", TIMEOUT.as_secs())
             }
             Err(_) => std::thread::sleep(
-                (begin.elapsed() / 5).clamp(Duration::from_millis(200), Duration::from_secs(1)),
+                (begin.elapsed() / 5)
+                    .max(attempt.elapsed() * 2)
+                    .clamp(Duration::from_millis(50), Duration::from_secs(1)),
             ),
         }
     }
@@ -333,7 +337,6 @@ impl Cluster {
         std::fs::create_dir_all(dir.join("images")).unwrap();
         std::fs::create_dir_all(&home).unwrap();
         busybox_archive(IMAGE, &dir.join("images/busybox.tar"));
-        busybox_archive(IMAGE_2, &dir.join("images/busybox2.tar"));
         let mut flags: Vec<String> = flags.iter().map(|flag| (*flag).to_owned()).collect();
         let store =
             StoreKind::from_variable().map(|kind| ExternalStore::start(kind, Path::new(CORTEN)).unwrap());
@@ -341,6 +344,11 @@ impl Cluster {
             flags.extend([format!("--etcd-servers={}", store.urls()), "--etcd-prefix=/e2e".to_owned()]);
         }
         Some(Cluster { _temporary: temporary, _store: store, dir, home, port: free_port(), flags })
+    }
+
+    /// Adds [`IMAGE_2`] to the images that a start imports.
+    pub fn add_second_image(&self) {
+        busybox_archive(IMAGE_2, &self.dir.join("images/busybox2.tar"));
     }
 
     /// `corten COMMAND --data-dir D ARGS`. `down` kills the pods, most of which ignore SIGTERM, unless it is

@@ -116,7 +116,7 @@ impl Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        let down = ["down", "--purge-all", "--yes", "--data-dir"];
+        let down = ["down", "--purge-all", "--yes", "--grace-period=0", "--data-dir"];
         let _ = self.network.command(CORTEN).args(down).arg(&self.dir).status();
     }
 }

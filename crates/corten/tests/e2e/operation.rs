@@ -203,7 +203,7 @@ spec:
 /// Terminated pods keep their last observed status in the API, even after their containers are gone.
 #[test]
 fn ended() {
-    let Some(c) = Cluster::start() else { return };
+    let Some(c) = Cluster::with(&["--allowed-unsafe-sysctls=net.core.somaxconn,kernel.shm*"]) else { return };
     c.apply(ENDED);
     for (pod, phase) in [
         ("done", "Succeeded"),
@@ -244,6 +244,8 @@ fn ended() {
                 {.state.terminated.exitCode} {end}";
     let expect = "Failed a StartError 128 b ContainerStatusUnknown 137";
     c.until_field("default", "pod/running", path, expect);
+
+    unsafe_sysctls_are_set_only_where_they_are_allowed(&c);
 }
 
 const WEBHOOK: &str = r#"
@@ -273,9 +275,8 @@ fn a_webhook_that_is_down_does_not_block_a_start() {
     eventually("the problems are gone", || c.corten(&["check"], &[]).done());
 }
 
-#[test]
-fn unsafe_sysctls_are_set_only_where_they_are_allowed() {
-    let Some(c) = Cluster::with(&["--allowed-unsafe-sysctls=net.core.somaxconn,kernel.shm*"]) else { return };
+fn unsafe_sysctls_are_set_only_where_they_are_allowed(c: &Cluster) {
+    step("unsafe sysctls are set only where they are allowed");
     for (pod, sysctl) in [("allowed", "net.core.somaxconn"), ("forbidden", "kernel.msgmax")] {
         c.apply(&format!(
             "apiVersion: v1\nkind: Pod\nmetadata: {{name: {pod}}}\nspec:\n  terminationGracePeriodSeconds: 0\n  \

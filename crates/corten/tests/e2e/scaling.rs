@@ -32,7 +32,8 @@ spec:
 
 #[test]
 fn scaling() {
-    let Some(c) = Cluster::start() else { return };
+    let period = "--kube-controller-manager-arg=horizontal-pod-autoscaler-sync-period=3s";
+    let Some(c) = Cluster::with(&[period]) else { return };
     step("pods and nodes say what they use");
     c.apply(BUSY);
     eventually("kubectl top shows the pod", || {

@@ -61,15 +61,15 @@ enum Fault {
     Partition,
 }
 
-/// Each server is killed once and cut off once. The long form draws 100 faults from `CORTEN_SEED`.
+/// Each server fails once. The long form draws 100 faults, of either kind on any server, from `CORTEN_SEED`.
 fn faults() -> Vec<(Fault, usize)> {
+    if !prerequisites::is_full_run() {
+        return vec![(Fault::Kill, 0), (Fault::Partition, 1), (Fault::Kill, 2)];
+    }
     let each = [Fault::Kill, Fault::Partition]
         .into_iter()
         .flat_map(|fault| (0..3).map(move |server| (fault, server)));
     let each: Vec<(Fault, usize)> = each.collect();
-    if !prerequisites::is_full_run() {
-        return each;
-    }
     let seed: u64 = std::env::var("CORTEN_SEED").map_or(1, |seed| seed.parse().unwrap());
     let states = std::iter::successors(Some(seed), |state| {
         Some(state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1))

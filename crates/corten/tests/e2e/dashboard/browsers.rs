@@ -69,7 +69,7 @@ fn firefox_recovers_from_dropped_requests() {
 
 #[test]
 fn the_journey_works_in_firefox() {
-    run_in(Browser::Firefox, "journey.js", Cluster::start);
+    run_in(Browser::Firefox, "journey.js", super::cluster_with_charts);
 }
 
 #[test]

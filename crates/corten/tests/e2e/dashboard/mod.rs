@@ -17,11 +17,20 @@ mod usage;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::cluster::{CORTEN, Cluster, IMAGE, can_run_cluster, find, ip};
+use super::cluster::{CORTEN, Cluster, IMAGE, can_run_cluster, find, ip, run};
 
 #[test]
 fn a_user_deploys_breaks_understands_and_undoes_in_a_browser() {
-    with_browser(|| run_script(&mut script("journey.js", &Cluster::start().unwrap())));
+    with_browser(|| run_script(&mut script("journey.js", &cluster_with_charts().unwrap())));
+}
+
+/// Its charts have figures within seconds. By default, usage is recorded once a minute.
+fn cluster_with_charts() -> Option<Cluster> {
+    let cluster = Cluster::prepare(&[])?;
+    let mut up = Command::new(CORTEN);
+    up.args(["up", "--detach", "--secure-port", &cluster.port.to_string(), "--data-dir"]).arg(&cluster.dir);
+    run(up.env("CORTEN_TEST_USAGE_INTERVAL", "5"), "").ok();
+    Some(cluster)
 }
 
 fn web_directory() -> PathBuf {
