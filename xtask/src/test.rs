@@ -21,7 +21,7 @@ use self::nextest::UserArgs;
 use self::options::Options;
 use self::parts::{Part, Work};
 use self::tools::Variables;
-use crate::run::{command, run as execute, step, target};
+use crate::run::{command, root, run as execute, step, target};
 use crate::{budgets, check, packages, packaging};
 
 pub fn run(args: &[String]) -> Result<()> {
@@ -118,7 +118,9 @@ fn run_short_tests(args: &UserArgs, variables: &Variables) -> Result<()> {
         Ok(())
     })?;
     // nextest does not run them.
-    step("examples in the documentation", || execute(&mut build::cargo(&["test", "--doc", "--quiet"])))
+    step("examples in the documentation", || {
+        execute(build::cargo(&["test", "--doc", "--quiet"]).env("RUSTDOC", root().join(".ci/rustdoc")))
+    })
 }
 
 fn run_part(part: &Part, args: &UserArgs, mut variables: Variables) -> Result<()> {
