@@ -189,11 +189,11 @@ fn ingress_is_filtered_on_the_bridge_and_through_services() {
 fn a_service_without_endpoints_refuses_an_isolated_pod() {
     with_world(2, async |world, api| {
         serve_all("10.96.0.9", 80, &[]).await;
-        let _node = start(&api, |_| {});
+        let node = start(&api, |_| {});
         set_policy(&api, "n", "web", json!({"podSelector": app("pod0"), "policyTypes": ["Ingress"]}));
         until_chain("ingress", true).await;
-        // The filters follow the table.
-        sleep(QUIET).await;
+        // The filters follow the table. An admission waits for both.
+        node.handle.admit(&metadata(&pod("pod0", "pod0", None)), &[world.pods[0].address]).await.unwrap();
         is_dropped(&world.pods[1].namespace, TCP);
         for pod in &world.pods {
             let result = ask(&pod.namespace, "10.96.0.9:80").map_err(|error| error.kind());
