@@ -14,7 +14,6 @@ use apiserver::authentication::records::REMOVED_NODE;
 use client::{Client, ListParams, Patch};
 use jiff::Timestamp;
 use kinds::certificates::signers::ParsedCsr;
-use machine::Directory;
 use pki::issue::BACKDATE_SECONDS;
 use pki::plan::parse_certificate;
 
@@ -22,10 +21,9 @@ use crate::node_approver;
 use crate::optional;
 
 /// Whether a machine may have a certificate for this name, also if its Node is deleted or has never existed.
-pub async fn is_known(directory: &Directory, client: &Client, name: &str) -> Result<bool> {
+pub async fn is_known(client: &Client, name: &str) -> Result<bool> {
     Ok(optional(client.get::<Node>("", name).await)?.is_some()
         || optional(client.get::<ClusterRole>("", &REMOVED_NODE.role_name(name)).await)?.is_some()
-        || directory.invitations().iter().any(|(node, _)| node.name == name)
         || node_approver::has_claim(client, name).await?)
 }
 

@@ -57,8 +57,6 @@ pub async fn start(directory: &Directory, tasks: &Tasks) -> Traffic {
             None => problems.clear(SUBJECT),
         }),
     };
-    // A joined node of Corten 0.2 kept its DNS records there.
-    let _ = std::fs::remove_file(directory.root.join("dns.json"));
     Traffic::start(config, &tasks).await
 }
 

@@ -74,7 +74,7 @@ async fn remove(directory: &Directory, settings: &Settings, name: &str, yes: boo
     // The removed server may have been the leader, so the first attempts can fail.
     let deadline = Instant::now() + CHANGE_TIMEOUT;
     let attempt = async || {
-        let is_known = server.is_some() || node_removal::is_known(directory, &client, name).await?;
+        let is_known = server.is_some() || node_removal::is_known(&client, name).await?;
         if is_known {
             node_removal::remove(&client, &*World::real().clock, name).await?;
         }

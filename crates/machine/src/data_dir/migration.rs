@@ -14,6 +14,8 @@ pub(super) fn migrate_files(directory: &Directory, format: u64, earlier: &[u8]) 
     if let Err(error) = pki::file::write_file(&copy, earlier, 0o644) {
         tracing::warn!("keeping a copy of the earlier settings: {error:#}");
     }
+    // A worker of 0.2.0 kept its DNS records there. They are a cache, so one that stays does no harm.
+    let _ = std::fs::remove_file(directory.root.join("dns.json"));
     // Damaged settings that are being replaced name no mirrors.
     let mirrors = stored::parse(earlier).map(|settings| settings.registry_mirrors);
     remove_unmarked_mirror_files(directory, &mirrors.unwrap_or_default())

@@ -25,7 +25,6 @@ use crate::settings::s3_secrets::S3Secrets;
 use crate::settings::stored::{self, DecodeError};
 use crate::settings::tokens::Tokens;
 use crate::settings::{Settings, config_file};
-use node_conf::JoinedNode;
 
 /// A socket's path must fit into `sockaddr_un`, and containerd derives longer paths from ours.
 const MAX_PATH_LENGTH: usize = 70;
@@ -127,8 +126,7 @@ impl Directory {
         self.root.join("cluster.json")
     }
 
-    /// The settings of an existing cluster. An earlier format is migrated in memory, since a process of its release
-    /// may still run.
+    /// The settings of an existing cluster. An earlier format is migrated in memory, since reading must not write.
     ///
     /// # Errors
     /// When they cannot be read, or belong to another version of this program.
@@ -190,24 +188,16 @@ impl Directory {
         Some((stored::earlier_format(&serde_json::from_slice(&text).ok()?)?, text))
     }
 
-    /// The nodes that an earlier release has admitted by a file, each with the time in Unix seconds.
-    pub fn invitations(&self) -> Vec<(JoinedNode, i64)> {
-        let read = |entry: std::fs::DirEntry| {
-            let node = serde_json::from_slice(&std::fs::read(entry.path()).ok()?).ok()?;
-            Some((node, entry.metadata().ok()?.mtime()))
-        };
-        self.joined_nodes().read_dir().into_iter().flatten().flatten().filter_map(read).collect()
-    }
-
     /// Keeps the node IP on its network, since a worker has joined.
     pub fn pin_address(&self) -> Result<()> {
-        if self.has_workers() {
+        let directory = self.joined_nodes();
+        // No node can have this name.
+        let marker = directory.join("_joined");
+        if marker.exists() {
             return Ok(());
         }
-        let directory = self.joined_nodes();
         std::fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
-        // No node can have this name.
-        write_file(&directory.join("_joined"), b"", 0o644)
+        write_file(&marker, b"", 0o644)
     }
 
     /// Whether any worker has ever joined.
@@ -215,7 +205,7 @@ impl Directory {
         self.joined_nodes().read_dir().is_ok_and(|mut all| all.next().is_some())
     }
 
-    fn joined_nodes(&self) -> PathBuf {
+    pub fn joined_nodes(&self) -> PathBuf {
         self.root.join("nodes")
     }
     pub fn pki(&self) -> PathBuf {

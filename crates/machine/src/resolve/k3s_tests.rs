@@ -431,9 +431,11 @@ fn a_file_of_the_users_must_keep_the_generated_key() {
 
 #[test]
 fn the_golden_sample_is_saved_as_it_is_read() {
-    let sample = serde_json::from_slice(include_bytes!("../../tests/golden/cluster-k3s.json")).unwrap();
+    let mut sample = serde_json::from_slice(include_bytes!("../../tests/golden/cluster-k3s.json")).unwrap();
     let settings = stored::decode(&sample).unwrap();
     assert!(settings.is_agentless() && settings.own_runtime().is_none());
     assert_eq!(format!("{:?}", settings.listen_addresses()), "[192.0.2.1:7443, 127.0.0.1:7443]");
+    // The migration adds this.
+    sample["scaleReservations"] = false.into();
     assert_eq!(serde_json::to_value(stored::encode(&settings)).unwrap(), sample);
 }

@@ -119,6 +119,15 @@ fn the_mirror_files_of_0_1_0_are_removed_once_and_a_users_file_stays() {
 }
 
 #[test]
+fn the_dns_records_of_a_worker_of_0_2_0_are_removed() {
+    let (_temporary, directory) = sample("0.2.0-worker");
+    let records = directory.root.join("dns.json");
+    std::fs::write(&records, "{}").unwrap();
+    start(&directory, "").unwrap();
+    assert!(!records.exists());
+}
+
+#[test]
 fn every_setting_survives_the_migration_and_a_save() {
     let present = include_bytes!("../../tests/golden/cluster-all.json");
     let earlier = include_bytes!("../../tests/golden/cluster-all-format-2.json");
@@ -126,8 +135,9 @@ fn every_setting_survives_the_migration_and_a_save() {
     let [mut document, old_document] =
         [&present[..], earlier].map(|bytes| serde_json::from_slice::<serde_json::Value>(bytes).unwrap());
     assert_eq!(saved(present), document);
-    // Settings that were added later stay unset.
+    // Settings that were added later stay unset or off.
     let migrated = saved(earlier);
+    document["scaleReservations"] = false.into();
     document.as_object_mut().unwrap().retain(|key, _| old_document.get(key).or(migrated.get(key)).is_some());
     assert_eq!(migrated, document);
 }
@@ -170,6 +180,13 @@ fn only_a_new_node_reserves_memory_without_being_asked() {
     let lines =
         ["", "", "--scale-reservations", "", "--scale-reservations=false", "", "--reset scale-reservations"];
     assert_eq!(lines.map(|line| reserves(&existing, line)), [false, false, true, true, false, false, true]);
+
+    // 0.3.0 has migrated such a node to the present format without the key.
+    let mut document: serde_json::Value =
+        serde_json::from_slice(&std::fs::read(existing.settings_path()).unwrap()).unwrap();
+    assert_eq!(document.as_object_mut().unwrap().remove("scaleReservations"), Some(true.into()));
+    std::fs::write(existing.settings_path(), document.to_string()).unwrap();
+    assert_eq!(["", "--max-pods 9", ""].map(|line| reserves(&existing, line)), [false; 3]);
 
     let temporary = tempfile::tempdir().unwrap();
     let new = Directory::new(temporary.path()).unwrap();

@@ -107,10 +107,7 @@ fn combine(directory: &Directory, kept: Option<&Settings>, flags: &Flags) -> Res
     join_options::check_role(directory, &settings, flags)?;
     settings.tokens = join_options::tokens(&settings, flags)?;
     let mut settings = with_options(with_flags(settings, flags)?, flags)?;
-    // A node that has never had this setting keeps its Allocatable, which its pods may need.
-    if kept.is_none_or(|kept| kept.node.scale_reservations.is_some()) {
-        settings.node.scale_reservations.get_or_insert(true);
-    }
+    settings.node.scale_reservations.get_or_insert(true);
     let settings =
         node_ip::resolve(directory, with_runtime(directory, settings, flags), flags, kept.is_none())?;
     let mut settings = network_mode::resolve(directory, kept, settings)?;

@@ -40,3 +40,10 @@ pub fn to_format_3(document: &Value) -> serde_json::Result<Settings> {
     }
     Ok(settings)
 }
+
+/// Sets what saved settings of any format may lack, and whose default for a new node would change this one.
+pub fn with_later_settings(mut settings: Settings) -> Settings {
+    // The node keeps its Allocatable, which its pods may need.
+    settings.node.scale_reservations.get_or_insert(false);
+    settings
+}

@@ -127,6 +127,7 @@ pub struct Settings {
     #[serde(flatten)]
     pub own_server: K3sServerOptions,
     /// Features that stay in `disable` unless `enable` names them. A new value of `disable` replaces the rest.
+    /// Without this list, `disable: [metrics]` would publish the Ingresses of a cluster that has never served them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disabled_until_enabled: Vec<Feature>,
     /// A mode that a worker has learned, and does not use yet.

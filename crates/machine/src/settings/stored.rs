@@ -25,11 +25,12 @@ pub(crate) fn earlier_format(document: &Value) -> Option<u64> {
 }
 
 pub fn decode(document: &Value) -> Result<Settings, DecodeError> {
-    match document["format"].as_u64() {
-        Some(format) if format == u64::from(FORMAT) => Ok(Settings::deserialize(document)?),
-        _ if earlier_format(document).is_some() => Ok(migration::to_format_3(document)?),
-        format => Err(DecodeError::UnknownFormat(format)),
-    }
+    let settings = match document["format"].as_u64() {
+        Some(format) if format == u64::from(FORMAT) => Settings::deserialize(document)?,
+        _ if earlier_format(document).is_some() => migration::to_format_3(document)?,
+        format => return Err(DecodeError::UnknownFormat(format)),
+    };
+    Ok(migration::with_later_settings(settings))
 }
 
 pub(crate) fn parse(text: &[u8]) -> Result<Settings, DecodeError> {

@@ -213,6 +213,41 @@ async fn a_program_on_trial_keeps_the_format_of_the_installed_one() {
     assert!(head.starts_with(&format!("{HEAD} {CLAIMS_KEY} ")), "{head}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn invitation_files_become_claims_unless_the_name_was_given_away_since() {
+    let (server, admin) = start_server().await;
+    let earlier_claims = [
+        ("joined-before", Claim::new(Origin::Token, 0)),
+        ("joined-since", Claim::new(Origin::Token, i64::from(u32::MAX))),
+        ("other-server", Claim::new(Origin::Server, 0)),
+    ];
+    let earlier_claims = Claims(earlier_claims.map(|(name, claim)| (name.to_owned(), claim)).into());
+    Ledger::read(&admin).await.unwrap().record(&admin, &earlier_claims).await.unwrap();
+    create_node(&admin, "invited", address(0)).await;
+    let names = ["invited", "joined-before", "joined-since", "other-server"];
+    let mut folder = std::path::PathBuf::new();
+    start_approver_in(&admin, "server", |directory| {
+        folder = directory.joined_nodes();
+        std::fs::create_dir(&folder).unwrap();
+        for (number, name) in names.into_iter().enumerate() {
+            // As 0.1.0 writes it.
+            let node = json!({"name": name, "address": address(number).to_string(), "clusterDomain": "cluster.local",
+                "ranges": {"pods": "10.244.0.0/16", "services": "10.96.0.0/16"}});
+            std::fs::write(folder.join(name), node.to_string()).unwrap();
+        }
+    });
+    assert!(ask(&server, "invited", Some(address(0))).await.starts_with("Approved"));
+
+    let ledger = Ledger::read(&admin).await.unwrap();
+    let origins = names.map(|name| ledger.get(name).unwrap().origin);
+    assert_eq!(origins, [Origin::Invitation, Origin::Invitation, Origin::Token, Origin::Server]);
+    let invited = ledger.get("invited").unwrap();
+    assert!(invited.registered);
+    assert_eq!(invited.addresses, [address(0)]);
+    let left = Vec::from_iter(folder.read_dir().unwrap().map(|entry| entry.unwrap().file_name()));
+    assert_eq!(left, ["_joined"]);
+}
+
 /// The ledger's ConfigMaps, as `NAME KEY TEXT`.
 async fn stored(client: &Client) -> Vec<String> {
     let maps = client.list::<ConfigMap>(NAMESPACE, &ListParams::default()).await.unwrap().items.into_iter();

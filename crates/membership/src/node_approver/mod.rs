@@ -7,6 +7,7 @@
 
 #[cfg(test)]
 mod cluster_tests;
+mod invitations;
 mod kubeadm_network;
 mod kubeadm_proxy;
 mod ledger;
@@ -26,7 +27,6 @@ use client::{Client, Event, Informer, Kind as _, ListParams, Object as _, Patch,
 use components::world::World;
 use machine::Directory;
 use machine::configs::membership::JoinedNodesConfig;
-use machine::data_dir::node_conf::JoinedNode;
 use machine::data_dir::trial::Trial;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
@@ -60,6 +60,7 @@ struct Approver {
     /// Set once the policy for joined nodes is in place. A cluster without any does not pay for it.
     volume_policy: OnceCell<()>,
     kubeadm_add_ons: OnceCell<()>,
+    migration: OnceCell<()>,
 }
 
 /// Runs until shutdown. The client is an administrator's.
@@ -96,6 +97,7 @@ pub async fn run(
         queue,
         volume_policy: OnceCell::new(),
         kubeadm_add_ons: OnceCell::new(),
+        migration: OnceCell::new(),
     };
     tokio::select! {
         biased;
@@ -145,10 +147,11 @@ impl Approver {
     }
 
     async fn sync(&self, ledger: &mut Ledger, batch: &[Item]) -> Result<()> {
+        self.migration
+            .get_or_try_init(|| invitations::migrate(&self.directory, &self.client, ledger))
+            .await?;
         self.refresh(ledger).await?;
-        let invitations = self.directory.invitations();
-        let mut names = BTreeSet::from_iter(invitations.iter().map(|(node, _)| node.name.clone()));
-        names.insert(self.config.node_name.clone());
+        let mut names = BTreeSet::from([self.config.node_name.clone()]);
         let mut pending = Vec::new();
         for item in batch {
             match item {
@@ -162,7 +165,7 @@ impl Approver {
         names.extend(pending.iter().map(|(request, _)| request.node().to_owned()));
         let addresses = pending.iter().flat_map(|(request, _)| request.addresses()).copied().collect();
         let mut claims = ledger.relevant(&names, &addresses);
-        self.add_own_claims(&mut claims, &invitations)?;
+        self.add_own_claim(&mut claims)?;
         claims.mark_registered(|name| self.observer.nodes.store().get("", name).is_some());
 
         let mut decisions = Vec::new();
@@ -230,10 +233,7 @@ impl Approver {
     }
 
     /// Adds what only this server's data directory knows, for the other servers.
-    fn add_own_claims(&self, claims: &mut Claims, invitations: &[(JoinedNode, i64)]) -> Result<()> {
-        for (node, since) in invitations {
-            claims.invite(&node.name, node.address, *since);
-        }
+    fn add_own_claim(&self, claims: &mut Claims) -> Result<()> {
         // Whatever is in a server's certificate is reserved: its IP, `--tls-san`, and a virtual IP.
         let file = self.directory.pki().join("apiserver.crt");
         let own = pki::plan::parse_certificate(&components::text::read(&file)?);

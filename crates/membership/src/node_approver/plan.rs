@@ -7,7 +7,6 @@ use api::certificates::v1::CertificateSigningRequest;
 use ipnet::IpNet;
 use kinds::certificates::signers::{KUBELET_CLIENT, ParsedCsr, SERVING, rejection_reason};
 use kubeadm::token::{K3S_GROUP, KUBEADM_GROUP, NODE_GROUP, key_hash};
-use machine::ip::dual_stack::NodeIps;
 use serde::{Deserialize, Serialize};
 
 /// For this long after a join, the node chooses its addresses, and holds its name without a Node.
@@ -18,7 +17,7 @@ const MAX_ADDRESSES: usize = 8;
 #[serde(rename_all = "camelCase")]
 pub enum Origin {
     Server,
-    /// A file of an earlier release.
+    /// An administrator has granted its name and addresses. Only stored claims have this origin.
     Invitation,
     Token,
 }
@@ -201,14 +200,6 @@ fn matches_name(pattern: &str, name: &str) -> bool {
 }
 
 impl Claims {
-    /// Records an invitation, unless the name has been given away since.
-    pub fn invite(&mut self, name: &str, ips: NodeIps, since: i64) {
-        if self.0.get(name).is_none_or(|claim| claim.origin != Origin::Server && claim.since < since) {
-            let claim = Claim { addresses: ips.iter().collect(), ..Claim::new(Origin::Invitation, since) };
-            self.0.insert(name.to_owned(), claim);
-        }
-    }
-
     pub fn set_server(&mut self, name: &str, new: Claim) {
         let is_same = |old: &Claim| {
             (old.origin, &old.names, &old.addresses) == (new.origin, &new.names, &new.addresses)

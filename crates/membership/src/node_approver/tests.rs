@@ -162,15 +162,7 @@ fn only_news_from_a_data_directory_change_the_claims() {
     let (mut claims, _) = cluster();
     let first = Claim { since: NOW, registered: false, ..claims.0["first"].clone() };
     claims.set_server("first", first);
-    claims.invite("invited", ip("192.0.2.11").into(), 0);
-    claims.invite("gone", ip("192.0.2.60").into(), 5);
-    claims.invite("down", ip("192.0.2.60").into(), NOW);
     assert_eq!(claims, cluster().0);
-    claims.invite("worker", ip("192.0.2.60").into(), NOW);
-    assert_eq!(
-        claims.0["worker"],
-        Claim { addresses: vec![ip("192.0.2.60")], ..Claim::new(Origin::Invitation, NOW) }
-    );
 }
 
 #[test]

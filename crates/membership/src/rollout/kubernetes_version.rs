@@ -36,6 +36,7 @@ fn hold(view: &View, own_name: &str) -> Option<Hold> {
         return Some(Hold::Trial);
     }
     let others = view.machines.iter().filter(|it| it.role == Role::Server && it.name != own_name);
+    // A server that has just joined has no report yet, and may run the previous release.
     let older = others.filter(|it| it.report.as_ref().and_then(|it| it.kubernetes) < Some(Release::BINARY));
     let names = Vec::from_iter(older.map(|machine| machine.name.clone()));
     (!names.is_empty()).then_some(Hold::OlderServers(names))
@@ -70,7 +71,7 @@ impl VersionChoice {
         if Trial::holds_formats(&self.directory) {
             return Ok(Some(Hold::Trial));
         }
-        Ok(hold(&self.records.view_with_silent_servers()?, &self.own_name))
+        Ok(hold(&self.records.local_view()?, &self.own_name))
     }
 
     /// What this server serves if it starts now.

@@ -111,7 +111,7 @@ impl Records {
         Ok(found.iter().map(|kv| (name(&kv.key), kv.value.clone())).collect())
     }
 
-    fn local_view(&self) -> Result<View> {
+    pub(super) fn local_view(&self) -> Result<View> {
         let (state, members) = (self.state()?.0, self.members());
         let reports = self.below(&self.report_key(""), |range| range)?;
         let report = |name: &String| serde_json::from_slice::<Report>(reports.get(name)?).ok();
@@ -136,26 +136,6 @@ impl Records {
             role,
         }));
         view.machines.sort_by_key(|machine| (machine.role == Role::Worker, machine.name.clone()));
-        Ok(view)
-    }
-
-    /// Also has the servers of an external etcd that send no reports. Only their nodes' label shows them.
-    pub(super) fn view_with_silent_servers(&self) -> Result<View> {
-        let mut view = self.local_view()?;
-        let is_server = |name: &&String| {
-            let stored = self.store.get(format!("{NODES}{name}").as_bytes());
-            let node = stored.and_then(|stored| components::datastore::decode_object(&stored.value));
-            node.is_some_and(|node| {
-                !node["metadata"]["labels"][network::policy::CONTROL_PLANE_LABEL].is_null()
-            })
-        };
-        let silent =
-            view.other_nodes.iter().filter(|_| self.prefix == PREFIX_IN_EXTERNAL_ETCD).filter(is_server);
-        view.machines.extend(silent.map(|name| Machine {
-            name: name.clone(),
-            role: Role::Server,
-            report: None,
-        }));
         Ok(view)
     }
 
