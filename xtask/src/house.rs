@@ -45,12 +45,16 @@ const MAY_DEPEND: &[(&str, &str)] = &[
     ("component-base", "api apimachinery client exposition http-plumbing shedding tasks tls"),
     ("helm-storage", "apimachinery tree"),
     ("kustomize", "apimachinery go-compat tree"),
-    ("kubectl", "api apimachinery client go-compat kustomize linux streaming tls tree"),
+    ("process", "apimachinery linux tasks"),
+    ("kubeconfig", "apimachinery go-compat pki tree"),
+    ("settings", "api apimachinery go-compat kinds linux pki process s3 tree"),
+    ("drain", "apimachinery go-compat tree"),
+    ("kubectl", "api apimachinery client drain go-compat kubeconfig kustomize linux streaming tls tree"),
     ("history", "apimachinery client tree"),
     ("diagnosis", "api apimachinery client go-compat history kinds network scheduler tree"),
     (
         "dashboard",
-        "apimachinery client diagnosis helm-storage history kubectl linux pki shedding streaming tasks tls tree",
+        "apimachinery client diagnosis drain helm-storage history linux pki shedding streaming tasks tls tree",
     ),
     ("cri", "clock linux oci"),
     ("s3", "client linux"),
@@ -66,7 +70,7 @@ const MAY_DEPEND: &[(&str, &str)] = &[
         "api apiextensions apimachinery cel client etcd exposition go-compat http-plumbing kinds linux shedding streaming tasks tls tree usage",
     ),
     ("controllers", "api apimachinery client exposition go-compat kinds tasks tree"),
-    ("kubeadm", "api apimachinery client cri etcd etcd-cli go-compat linux oci pki tree"),
+    ("kubeadm", "api apimachinery client cri etcd go-compat kubeconfig linux oci pki settings tree"),
     ("hollow", "api apimachinery client go-compat kinds tasks tree"),
     ("test-machine", "linux"),
     ("scheduler", "api apimachinery client kinds tasks tree"),
@@ -80,18 +84,26 @@ const MAY_DEPEND: &[(&str, &str)] = &[
 const FOR_EVERY_CRATE: &str = "ordered";
 
 /// The crates that assemble the others, from top to bottom. Each may depend on any crate except those before it.
-const ASSEMBLY: [&str; 10] = [
+const ASSEMBLY: [&str; 15] = [
     "corten",
     "kind",
     "test-cluster",
     "simulated-cluster",
     "import",
     "supervisor",
+    "administration",
     "membership",
+    "rollout",
+    "cluster-backup",
+    "replication",
+    "node-link",
     "addons",
     "machine",
     "components",
 ];
+
+/// Large crates that no other crate but `corten` may depend on, so that an edit of one rebuilds little.
+const ONLY_FOR_COMMANDS: [&str; 2] = ["kubectl", "dashboard"];
 
 const LONGEST_FILE: usize = 1000;
 
@@ -121,7 +133,8 @@ fn violations() -> Result<Vec<String>> {
             }
         } else if let Some(position) = ASSEMBLY.iter().position(|listed| listed == name) {
             for dependency in dependencies(&text) {
-                if ASSEMBLY[..position].contains(&dependency.as_str()) {
+                let is_for_commands = name != "corten" && ONLY_FOR_COMMANDS.contains(&dependency.as_str());
+                if is_for_commands || ASSEMBLY[..position].contains(&dependency.as_str()) {
                     found.push(format!("crates/{name} must not depend on {dependency}"));
                 }
             }

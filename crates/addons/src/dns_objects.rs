@@ -8,8 +8,8 @@ use api::core::v1::{ConfigMap, Service};
 use api::discovery::v1::EndpointSlice;
 use api::meta::v1::{DeleteOptions, ObjectMeta, Preconditions};
 use client::{Client, Event, EventType, Informer, Kind, ListParams, Recorder};
-use components::world::World;
 use network::dns;
+use process::world::World;
 use tasks::Tasks;
 
 /// How many of a ConfigMap's warnings one event names.

@@ -7,7 +7,7 @@ use api::core::v1::Node;
 use api::meta::v1::ObjectMeta;
 use api::node::v1::RuntimeClass;
 use client::{Client, Informer};
-use machine::container_runtime::handlers::WELL_KNOWN;
+use settings::runtime_handlers::WELL_KNOWN;
 use tasks::Tasks;
 
 const RETRY: Duration = Duration::from_secs(5);

@@ -7,9 +7,9 @@ use api::meta::v1::{DeleteOptions, ObjectMeta};
 use api::storage::v1::StorageClass;
 use client::Client;
 use kubelet::local_path::PROVISIONER;
-use machine::Directory;
-use machine::problems::{Problem, Problems};
 use pki::file::write_file;
+use settings::Directory;
+use settings::problems::{Problem, Problems};
 
 const DEFAULT: &str = "storageclass.kubernetes.io/is-default-class";
 

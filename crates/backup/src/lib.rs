@@ -4,7 +4,7 @@
 //! A node [`serve`]s its volumes, and needs no key for that. A server talks to it through an [`Agent`]. A [`Writer`]
 //! stores such volumes in a [`Repository`], a [`Reader`] brings them back, and a [`Mirror`] copies one from node to
 //! node. [`plan`] decides which volumes and pods are concerned, and [`pause`] keeps those pods still.
-//! `membership::backups` puts these together for a cluster.
+//! The crate `cluster-backup` puts these together for a cluster.
 //!
 //! **Invariant.** A backup is one restic snapshot, which is written last. Until then, only data that nothing refers
 //! to is added, and only [`Repository::prune`] deletes any.

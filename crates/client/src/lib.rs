@@ -108,3 +108,11 @@ pub use watch::{WatchEvent, WatchStream};
 
 /// The result of most calls.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// Turns "not found" into `None`.
+pub fn optional<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(error) if error.is_not_found() => Ok(None),
+        result => result.map(Some),
+    }
+}

@@ -15,15 +15,14 @@ use apiserver::encryption::{self, Encryption};
 use apiserver::server::{ApiServer, Config, serve_all, tls};
 use etcd::Store;
 use pki::identity::CaBundle;
+use process::text::read;
+use process::world::World;
 use rustls::client::ResolvesClientCert;
 use rustls::server::ResolvesServerCert;
+use settings::etcd_flags::EtcdFlags;
 use tasks::Tasks;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
-
-use crate::flags::etcd::EtcdFlags;
-use crate::text::read;
-use crate::world::World;
 
 /// Upstream's default issuer of service account tokens.
 pub(crate) const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
@@ -156,7 +155,7 @@ pub async fn encryption_read_by(
     store: &Store,
     world: &World,
 ) -> Result<Option<Arc<Encryption>>> {
-    let etcd = etcd.and_then(EtcdFlags::mirror);
+    let etcd = etcd.and_then(crate::datastore::mirror_config);
     // With an external etcd, another server may start encrypting at any time.
     if file.is_none() && etcd.is_none() && !encryption::is_used(store) {
         return Ok(None);
@@ -235,7 +234,7 @@ pub(crate) async fn start_after(
     let tls = tls::Acceptor::new(identity, agreement).context("preparing TLS")?;
     let tasks = tasks.independent().graceful();
     let shutdown = tasks.shutdown().clone();
-    let accept_runtime = tasks.urgent_runtime().map(|_| crate::executor::accept_runtime()).transpose()?;
+    let accept_runtime = tasks.urgent_runtime().map(|_| process::executor::accept_runtime()).transpose()?;
     let listen = || {
         let listening = serve_all(server.clone(), listeners, tls, accept_runtime, shutdown.clone());
         tasks.vital("apiserver/listener", listening)

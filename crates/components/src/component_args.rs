@@ -12,8 +12,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use apimachinery::version::Release;
 use clap::{Arg, Args, Command, FromArgMatches as _};
+use settings::flag_values::parse_emulated_version;
+use settings::problems::Problem;
 
-use crate::flags::emulation::parse_emulated_version;
 use crate::flags::go_compat::{with_go_booleans, without_empty_flags};
 use crate::flags::parsed::WithParsedFlags;
 use crate::flags::warnings::{self, warn};
@@ -57,6 +58,12 @@ pub struct Warning {
     pub setting: String,
     pub message: String,
     pub remedy: String,
+}
+
+impl From<Warning> for Problem {
+    fn from(Warning { setting, message, remedy }: Warning) -> Problem {
+        Problem::warning(setting, message, remedy)
+    }
 }
 
 /// A flag that `up` passes to a component unless the user sets the same one.

@@ -17,14 +17,12 @@ use etcd::mirror::{self, Mirror};
 use etcd::raft::Replica;
 use etcd::server::{Server, Tokens};
 use futures::future::{BoxFuture, FutureExt as _, Shared};
-use serde::de::DeserializeOwned;
+use process::executor::{WORKERS, prefer_this_thread};
+use process::world::World;
 use tasks::Tasks;
 use tokio::net::UnixListener;
 use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
-
-use crate::executor::{WORKERS, prefer_this_thread};
-use crate::world::World;
 
 /// How long to wait for a failed store to report its error.
 const FAILURE_TIMEOUT: Duration = Duration::from_millis(200);
@@ -179,6 +177,27 @@ pub fn read_stopped<T>(directory: &Path, read: impl FnOnce(&Store) -> Result<T>)
     result.map(Some)
 }
 
+/// The external etcd to use; `None` for the built-in store.
+pub fn mirror_config(flags: &settings::etcd_flags::EtcdFlags) -> Option<etcd::mirror::Config> {
+    /// For superseded revisions, which serve watches from past revisions and paginated lists.
+    const MEMORY: usize = 256 << 20;
+    if !flags.is_external() {
+        return None;
+    }
+    let tls = etcd::client::Tls {
+        ca: flags.etcd_cafile.clone(),
+        cert: flags.etcd_certfile.clone(),
+        key: flags.etcd_keyfile.clone(),
+        ..Default::default()
+    };
+    Some(etcd::mirror::Config {
+        client: etcd::client::Config { endpoints: flags.etcd_servers.clone(), tls, ..Default::default() },
+        prefix: "/registry".into(),
+        remote_prefix: flags.etcd_prefix.clone(),
+        memory: linux::memory::buffer_limit(MEMORY),
+    })
+}
+
 /// Decodes a stored API object; `None` if it is encrypted or damaged.
 pub fn decode_object(value: &[u8]) -> Option<tree::Value> {
     let Some((api_version, kind)) = scan::type_meta(value) else { return serde_json::from_slice(value).ok() };
@@ -186,9 +205,19 @@ pub fn decode_object(value: &[u8]) -> Option<tree::Value> {
 }
 
 /// The API objects below a prefix that can be decoded.
-pub fn objects<T: DeserializeOwned>(store: &Store, prefix: &'static str) -> Result<Vec<T>> {
+pub fn objects<T: api::Read>(store: &Store, prefix: &'static str) -> Result<Vec<T>> {
     let all = store.range(&etcd::Range::prefix(prefix))?.kvs;
-    Ok(all.iter().filter_map(|kv| tree::from_value(decode_object(&kv.value)?).ok()).collect())
+    Ok(all.iter().filter_map(|kv| T::read_exactly(&decode_object(&kv.value)?.to_string()).ok()).collect())
+}
+
+/// The real clock and the kernel's randomness, in the form that the etcd server takes.
+pub(crate) fn etcd_world() -> etcd::server::World {
+    let World { clock, entropy } = World::real();
+    etcd::server::World {
+        seconds: Arc::new(move || u64::try_from(clock.now().as_second()).unwrap_or(0)),
+        random: Arc::new(move |bytes| entropy.fill(bytes)),
+        spawn_blocking: Arc::new(|work| drop(tokio::task::spawn_blocking(work))),
+    }
 }
 
 /// Starts a member's thread. `peers` is cancelled when the store is closed.
@@ -220,7 +249,7 @@ pub fn serve(store: &Store, path: &Path, tasks: &Tasks) -> Result<Server> {
     let config =
         etcd::server::Config { quota_bytes: None, learner_forwards: true, ..etcd::server::Config::default() };
     let tokens = Tokens::parse("simple", Duration::from_secs(300)).context("etcd's tokens")?;
-    let server = Server::new(store.clone(), config, tokens, crate::world::for_etcd());
+    let server = Server::new(store.clone(), config, tokens, etcd_world());
     let (own, shutdown) = (server.clone(), tasks.shutdown().clone());
     tasks.graceful().vital("store/socket", async move { own.serve(listener, None, shutdown).await });
     Ok(server)

@@ -18,12 +18,12 @@ use client::Client;
 use component_base::guard::{self, Guard};
 use component_base::reviews::{Lifetimes, TtlCache};
 use http::{HeaderMap, StatusCode};
+use process::text::read;
+use process::world::World;
+use settings::flag_values::duration;
 
-use crate::flags::duration;
 use crate::flags::request_header::RequestHeaderFlags;
 use crate::program::client_of;
-use crate::text::read;
-use crate::world::World;
 
 /// How long the CAs read from the cluster are cached.
 const CA_CACHE_TTL: Duration = Duration::from_secs(10);

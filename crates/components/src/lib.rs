@@ -2,8 +2,8 @@
 //! silently, and an unknown one is rejected.
 //!
 //! Each program has a folder, whose `run` is its entry point. Its `in_process` module configures the same
-//! component inside `corten up`, from an `Options` value. This crate knows neither the data directory nor the
-//! settings of `up`. It also has what every process needs: logging, the tokio runtime and the real clock.
+//! component inside `corten up`, from an `Options` value. This crate reads neither the data directory nor the
+//! settings of `up`; it only shares some groups of flags with them.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
@@ -16,12 +16,9 @@ pub mod component_args;
 pub mod controller_manager;
 pub mod datastore;
 mod delegation;
-pub mod environment;
 pub mod etcd;
-pub mod executor;
 pub mod flags;
 pub mod kubelet;
-pub mod logging;
 mod master;
 pub mod mounts;
 mod oom_score;
@@ -30,5 +27,3 @@ pub mod proxy;
 pub mod reload;
 pub mod scheduler;
 mod serving;
-pub mod text;
-pub mod world;

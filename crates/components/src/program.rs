@@ -9,15 +9,15 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use client::{Access, Client, HttpTransport, LeaderConfig, LeaderElector, Recorder, Secret};
+use process::logging;
+use process::text::read;
+use process::world::World;
 use prometheus_client::registry::Registry;
+use settings::flag_values::duration;
 use tasks::Tasks;
 
-use crate::flags::duration;
 use crate::flags::logging_config::LoggingConfig;
 use crate::flags::unsupported::{CommonTable, UnsupportedFlags};
-use crate::logging;
-use crate::text::read;
-use crate::world::World;
 
 /// Flags of every component.
 #[derive(Args, Clone, Debug)]
@@ -152,7 +152,7 @@ impl LeaderElectionFlags {
             leads.store(true, Ordering::Relaxed);
             work(tasks.until(token))
         };
-        crate::executor::start_urgent_runtime(tasks)?;
+        process::executor::start_urgent_runtime(tasks)?;
         LeaderElector::new(config, own_client, world.clock.clone(), world.entropy.clone())
             .with_urgent_runtime(tasks)
             .with_recorder(recorder)
@@ -175,7 +175,7 @@ where
     let format = common.logging_format.unwrap_or(logging::Format::Text);
     logging::start_as(format, logging::level(common.v.unwrap_or_default()), None)?;
     common.absent.warn_of_ignored();
-    crate::executor::run(|tasks| work(World::real(), tasks)).map(|()| ExitCode::SUCCESS)
+    process::executor::run(|tasks| work(World::real(), tasks)).map(|()| ExitCode::SUCCESS)
 }
 
 /// The node name in lower case: `given`, or else the host name.

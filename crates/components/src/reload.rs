@@ -32,7 +32,7 @@ pub struct FileReloader {
 impl FileReloader {
     /// Applies the files at once: they may have changed since the caller read them.
     pub fn new(files: Vec<PathBuf>, apply: impl Fn(&[String]) -> Result<()> + Send + 'static) -> Self {
-        Self::read_by(crate::text::read, files, apply)
+        Self::read_by(process::text::read, files, apply)
     }
 
     /// Like [`Self::new`], with a custom function that reads a file.
@@ -115,7 +115,7 @@ pub async fn follow_with_retry(
     let mut again: Option<Instant> = None;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let text = crate::text::read(&file).ok();
+        let text = process::text::read(&file).ok();
         if text == seen && again.is_none_or(|at| Instant::now() < at) {
             continue;
         }

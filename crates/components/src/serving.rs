@@ -11,13 +11,13 @@ use clap::Args;
 use component_base::endpoints::{Handler, SecureConfig, start_secure};
 use pki::identity::Identity;
 use pki::issue::{CertKeyPair, CertificateAuthority, Subject};
+use process::text::read;
+use process::world::World;
 use tasks::Tasks;
 
 use crate::delegation::DelegationFlags;
 use crate::flags::tls_names::HandshakeFlags;
 use crate::reload::{FileReloader, follow};
-use crate::text::read;
-use crate::world::World;
 
 /// The flags of a component's HTTPS endpoints.
 #[derive(Args, Clone, Debug)]

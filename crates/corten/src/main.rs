@@ -190,7 +190,7 @@ fn run_and_report() -> ExitCode {
         eprintln!("corten: {error}");
     }
     let result = run(arguments(std::env::args_os()));
-    components::logging::flush();
+    process::logging::flush();
     match result {
         Ok(code) => code,
         Err(error) => {
@@ -276,13 +276,13 @@ fn catch_output_errors(command: fn() -> ExitCode) -> ExitCode {
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         if !panic.payload_as_str().is_some_and(|message| message.starts_with(PREFIX))
-            && !components::logging::log_panic(panic)
+            && !process::logging::log_panic(panic)
         {
             default_hook(panic);
         }
     }));
     std::panic::catch_unwind(command).unwrap_or_else(|panic| {
-        components::logging::flush();
+        process::logging::flush();
         match panic.downcast_ref::<String>().filter(|message| message.starts_with(PREFIX)) {
             Some(message) if message.contains("Broken pipe") => ExitCode::from(KILLED_BY_SIGPIPE),
             Some(message) => {

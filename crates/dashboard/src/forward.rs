@@ -5,6 +5,7 @@ use std::sync::Arc;
 use apimachinery::percent;
 use bytes::Bytes;
 use client::{Body, Client, HttpTransport, empty_body};
+use futures::FutureExt as _;
 use http::{HeaderMap, HeaderName, Method, StatusCode, header};
 use http_body_util::BodyExt as _;
 use tree::{Value, json};
@@ -109,11 +110,14 @@ pub async fn request(session: Arc<Session>, api: Api, mut request: Request) -> R
         let mut response = api.transport.send_upgrade(forwarded).await?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let ends = (hyper::upgrade::on(&mut request), hyper::upgrade::on(&mut response));
-            tokio::spawn(async move {
-                if let (Ok(browser), Ok(server)) = tokio::join!(ends.0, ends.1) {
-                    session.while_valid(socket::relay(browser, server)).await;
+            tokio::spawn(
+                async move {
+                    if let (Ok(browser), Ok(server)) = tokio::join!(ends.0, ends.1) {
+                        session.while_valid(socket::relay(browser, server)).await;
+                    }
                 }
-            });
+                .boxed(),
+            );
             let names = [&HANDSHAKE_HEADERS[..], &[header::SEC_WEBSOCKET_PROTOCOL]].concat();
             return Ok(with_headers(response.map(|_| empty_body()), &names));
         }

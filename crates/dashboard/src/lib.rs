@@ -33,6 +33,7 @@ use std::time::Duration;
 
 use apimachinery::clock::{Clock, Entropy};
 use client::{Access, Wire};
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -113,7 +114,7 @@ impl Dashboard {
         Box::pin(async move {
             let pool = Pool::new(Share::DASHBOARD.capacity());
             while let Some(stream) = shutdown.run_until_cancelled(pool.accept(&listener)).await {
-                tokio::spawn(stream.usage().until_shed(self.clone().serve_connection(stream)));
+                tokio::spawn(stream.usage().until_shed(self.clone().serve_connection(stream)).boxed());
             }
             self.drains.warn_of_unfinished();
         })

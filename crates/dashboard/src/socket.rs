@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::empty_body;
+use futures::FutureExt as _;
 use futures::future::select;
 use futures::stream::{SplitSink, SplitStream};
 use futures::{SinkExt as _, StreamExt as _};
@@ -95,11 +96,14 @@ where
         std::future::pending::<()>().await;
     };
     let upgrade = hyper::upgrade::on(&mut request);
-    tokio::spawn(async move {
-        let Ok(connection) = upgrade.await else { return };
-        let both = select(Box::pin(producer), Box::pin(deliver(connection, messages)));
-        session.while_valid(async { drop(both.await) }).await;
-    });
+    tokio::spawn(
+        async move {
+            let Ok(connection) = upgrade.await else { return };
+            let both = select(Box::pin(producer), Box::pin(deliver(connection, messages)));
+            session.while_valid(async { drop(both.await) }).await;
+        }
+        .boxed(),
+    );
     let response = http::Response::builder()
         .status(StatusCode::SWITCHING_PROTOCOLS)
         .header(header::CONNECTION, "Upgrade")

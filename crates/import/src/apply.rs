@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow};
 use components::datastore;
-use components::world::World;
 use etcd::disk::{Disk, RealDisk};
-use machine::Directory;
-use machine::data_dir::pid_file;
 use machine::resolve::{self, up_flags};
+use process::world::World;
+use settings::Directory;
+use settings::data_dir::pid_file;
 
 use crate::draft::Role;
 use crate::journal::{Journal, Transfer};
@@ -31,7 +31,7 @@ fn remove(path: &Path) -> Result<()> {
 fn write_store(directory: &Directory, objects: Objects) -> Result<()> {
     let world = World::real();
     let skipped =
-        membership::restore::revisions_to_skip(objects.revision, world.clock.now().as_millisecond());
+        replication::restore::revisions_to_skip(objects.revision, world.clock.now().as_millisecond());
     let revision = objects.revision + skipped;
     datastore::make_directory(&directory.store())?;
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(directory.store()));
@@ -70,7 +70,7 @@ impl Plan {
         let Plan { draft, survey, mut journal, volumes, images, old_kubelet, .. } = self;
         let directory = &draft.directory;
         // What an earlier attempt has left. The store's directory may be a mount.
-        let stored = machine::data_dir::kept::entries(&directory.store())?;
+        let stored = settings::data_dir::kept::entries(&directory.store())?;
         stored.iter().chain([&directory.settings_path()]).try_for_each(|path| remove(path))?;
         // With its usual mode, and not that of a folder of keys.
         std::fs::create_dir_all(directory.kubelet()).context("creating the kubelet's directory")?;
@@ -118,7 +118,7 @@ impl Plan {
 
 /// kube-proxy's rules outlive it, and would send Services to the pods' former addresses.
 fn remove_proxy_rules() -> Result<()> {
-    let mut command = std::process::Command::new(components::environment::own_program());
+    let mut command = std::process::Command::new(process::environment::own_program());
     let output = command.args(["kube-proxy", "--cleanup"]).output().context("running corten kube-proxy")?;
     anyhow::ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
     Ok(())

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use machine::configs::certificates::subject_alternative_names;
-use machine::ip::ranges::{Cidrs, Range};
+use settings::ip::ranges::{Cidrs, Range};
 use tree::Value;
 
 use crate::draft::Draft;
@@ -186,7 +186,7 @@ mod tests {
     #[test]
     fn the_valid_names_of_this_server_stay_in_its_certificate() {
         let temporary = tempfile::tempdir().unwrap();
-        let mut draft = Draft::new(machine::Directory::new(temporary.path()).unwrap()).unwrap();
+        let mut draft = Draft::new(settings::Directory::new(temporary.path()).unwrap()).unwrap();
         let objects = Objects::of_yaml(
             "minions/b: {metadata: {name: b}, status: {addresses: [{type: InternalIP, address: 192.0.2.2}]}}",
         );

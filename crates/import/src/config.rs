@@ -1,7 +1,7 @@
 //! The configuration file that an import writes.
 
 use components::component_args::split;
-use machine::settings::config_file;
+use settings::config_file;
 
 /// One value of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]

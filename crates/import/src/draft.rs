@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
-use machine::Directory;
+use settings::Directory;
 
 use crate::config::Config;
 use crate::files::Files;

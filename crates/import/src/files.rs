@@ -7,7 +7,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use machine::data_dir::kept::entries;
+use settings::data_dir::kept::entries;
 
 /// For all files together, which are held in memory.
 const MAX_BYTES: u64 = 512 << 20;
@@ -109,7 +109,7 @@ impl Files {
                 MAX_BYTES >> 20
             );
             let mut bytes = fs::read(from).with_context(reading)?;
-            if let Some(text) = components::text::decode(&bytes).ok().filter(|_| relocates) {
+            if let Some(text) = process::text::decode(&bytes).ok().filter(|_| relocates) {
                 let relocated = self.relocate(&text, false)?;
                 if relocated != text {
                     bytes = relocated.into_bytes();

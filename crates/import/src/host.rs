@@ -74,7 +74,7 @@ pub fn parse_variables(line: &str) -> impl Iterator<Item = (String, String)> {
 
 /// A file of systemd's `EnvironmentFile`, in which a value without quotes may have spaces. One that is missing is empty.
 pub fn read_variables(file: &Path) -> Result<Variables> {
-    let text = if file.exists() { components::text::read(file)? } else { String::new() };
+    let text = if file.exists() { process::text::read(file)? } else { String::new() };
     let read = |line: &str| match line.trim().trim_start_matches("export ").split_once('=')? {
         (name, _) if name.starts_with(['#', ';']) => None,
         (_, value) if value.starts_with(['"', '\'']) => parse_variables(line).next(),

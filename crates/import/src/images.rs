@@ -8,9 +8,9 @@ use anyhow::{Context, Result};
 use image_store::{BlobImage, Digest, Reference};
 use kubelet::config::Verification;
 use machine::container_runtime::builtin;
-use machine::settings::options::ContainerRuntime;
-use machine::{Directory, Settings};
 use serde_json::json;
+use settings::options::ContainerRuntime;
+use settings::{Directory, Settings};
 
 use crate::report::Report;
 

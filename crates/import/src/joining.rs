@@ -7,11 +7,11 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use api::core::v1::Service;
 use client::{Gvr, ListParams};
-use components::text::read;
 use machine::resolve::up_flags::Flags;
-use machine::{Directory, Settings};
 use membership::join::{self, FormerNode};
 use pki::issue::CertKeyPair;
+use process::text::read;
+use settings::{Directory, Settings};
 use tree::Value;
 
 use crate::config::Config;

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail, ensure};
-use machine::Directory;
 use machine::certificates::succession::read_or_empty;
 use serde::{Deserialize, Serialize};
+use settings::Directory;
 
 const FORMAT: u32 = 1;
 

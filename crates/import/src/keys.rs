@@ -90,7 +90,7 @@ pub fn node_name(certificate: &Path) -> Result<String> {
 
 /// The host names and addresses in a serving certificate; none if it cannot be read.
 pub fn names_in(certificate: &Path) -> Vec<String> {
-    let text = components::text::read(certificate).unwrap_or_default();
+    let text = process::text::read(certificate).unwrap_or_default();
     let Some(info) = pki::plan::parse_certificate(&text) else { return Vec::new() };
     info.names.into_iter().chain(info.addresses.iter().map(IpAddr::to_string)).collect()
 }
@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn both_cas_are_trusted_and_old_token_keys_verify_without_being_published() {
-        let now = components::world::World::real().clock.now();
+        let now = process::world::World::real().clock.now();
         let [server, client, proxy, root] =
             ["a", "b", "c", "d"].map(|name| CertificateAuthority::new(name, None, now).unwrap().pair);
         let chain = |pair: &CertKeyPair| CertKeyPair {

@@ -8,9 +8,9 @@ use anyhow::{Context, Result, anyhow};
 use apiserver::encryption::{self, Encryption};
 use apiserver::store_format::{codec, scan, type_of};
 use bytes::Bytes;
-use components::world::World;
 use etcd::KeyValue;
 use etcd::disk::SimDisk;
+use process::world::World;
 use tree::Value;
 
 use crate::datastore::Contents;

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use machine::Directory;
+use settings::Directory;
 
 use crate::draft::Draft;
 use crate::host::KUBELET_DIR;

@@ -5,7 +5,8 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail, ensure};
-use machine::{Directory, Settings, preflight, resolve};
+use machine::{preflight, resolve};
+use settings::{Directory, Settings};
 
 use crate::draft::{Draft, Role, Survey};
 use crate::images::Images;
@@ -165,7 +166,7 @@ impl Plan {
             report.step(format!("disable the service {service}"));
         }
         // Corten leaves that path, and /var/log/pods, to a kubelet whose files it finds there.
-        if self.draft.directory.is_default() && !machine::data_dir::kept::entries(kubelet)?.is_empty() {
+        if self.draft.directory.is_default() && !settings::data_dir::kept::entries(kubelet)?.is_empty() {
             let shown = kubelet.display();
             if kubelet.is_symlink() || !linux::mount::is_mount_point(kubelet)? {
                 self.sets_kubelet_dir_aside = true;

@@ -26,7 +26,7 @@ pub fn add_config_file(draft: &mut Draft, source: &str) -> Result<()> {
     }
     // The file that has made it the default is replaced.
     if draft.directory.is_default()
-        && draft.directory.root != Path::new(machine::settings::config_file::DEFAULT_DATA_DIR)
+        && draft.directory.root != Path::new(settings::config_file::DEFAULT_DATA_DIR)
     {
         draft.config.set("data-dir", draft.directory.root.to_string_lossy());
     }

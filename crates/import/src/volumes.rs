@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use kinds::volume_binding::PROVISIONED_BY;
 use kubelet::local_path::{Locations, PROVISIONER, directory};
-use machine::Directory;
+use settings::Directory;
 use tree::Value;
 
 use crate::journal::{Journal, Transfer};
@@ -56,7 +56,7 @@ pub fn path_of(volume: &Value) -> &Path {
 /// What is in `folder`, and belongs to none of the `volumes`.
 pub fn leftovers(folder: &Path, volumes: &[PathBuf]) -> Result<Vec<PathBuf>> {
     let mut left = Vec::new();
-    for path in machine::data_dir::kept::entries(folder)? {
+    for path in settings::data_dir::kept::entries(folder)? {
         if volumes.iter().any(|volume| path.starts_with(volume)) {
             continue;
         }

@@ -12,7 +12,6 @@ use pki::store::Store;
 
 use crate::config::{Cluster, Node, split_endpoint};
 use crate::host::{Host, KUBELET_FLAGS, PKI_DIR, kubeconfig_path};
-use crate::kubeconfig;
 
 pub const AUTHORITIES: [Authority; 3] = [CA, ETCD_CA, FRONT_PROXY_CA];
 
@@ -134,7 +133,7 @@ pub fn write_kubeconfig(
 ) -> Result<()> {
     let authority = authority(host, CA.name)?;
     let pair = authority.sign(user, host.clock.now())?;
-    let text = kubeconfig::render(
+    let text = kubeconfig::render::with_certificate(
         &cluster.cluster_name,
         server,
         &authority.pair.certificate,
@@ -163,7 +162,7 @@ mod tests {
         let (_directory, host) = crate::host::temporary();
         create_authorities(&host).unwrap();
         let file = format!("{PKI_DIR}/ca.key");
-        host.write(&file, &kubeconfig::sec1(&host.read(&file).unwrap()).unwrap(), 0o600).unwrap();
+        host.write(&file, &kubeconfig::render::sec1(&host.read(&file).unwrap()).unwrap(), 0o600).unwrap();
         let authority = authority(&host, "ca").unwrap();
         let pair = authority.sign(&Subject::client("a", &[]), host.clock.now()).unwrap();
         assert!(pki::store::signed_by(&pair.certificate, &authority.pair.certificate));

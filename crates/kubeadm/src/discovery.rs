@@ -13,9 +13,9 @@ use client::Access;
 use go_compat::pem;
 use ring::hmac;
 use serde_json::Value;
+use settings::join_token::{JoinToken, ca_hash};
 
 use crate::host;
-use crate::token::{JoinToken, ca_hash};
 
 /// The controller manager signs for a new token only once it leads.
 const SIGNATURE_ATTEMPTS: u32 = 60;
@@ -98,7 +98,7 @@ mod tests {
             (own.clone(), "0123456789abcdef", Err("not signed with this token")),
             (other.clone(), &token.secret, Err("does not match")),
         ] {
-            let kubeconfig = crate::kubeconfig::cluster_info("https://a:1", &bundle);
+            let kubeconfig = kubeconfig::render::cluster_info("https://a:1", &bundle);
             let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
             let tag = hmac::sign(&key, format!("e30.{}", URL_SAFE_NO_PAD.encode(&kubeconfig)).as_bytes());
             let signature = format!("e30..{}", URL_SAFE_NO_PAD.encode(tag));

@@ -5,6 +5,7 @@ use anyhow::{Context, Result, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
+use kubeconfig::render::sec1;
 use pki::issue::Subject;
 use pki::plan::parse_certificate;
 use serde_json::Value;
@@ -13,7 +14,6 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 use crate::certificates::{AUTHORITIES, KUBECONFIGS, LEAVES, authority};
 use crate::flags::Certs;
 use crate::host::{Host, PKI_DIR, kubeconfig_path};
-use crate::kubeconfig::sec1;
 
 /// A certificate in a file of its own, or in a kubeconfig.
 struct Entry {

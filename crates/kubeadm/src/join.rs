@@ -6,6 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::{Access, Client, Secret};
 use serde_json::json;
+use settings::join_token::JoinToken;
 
 use crate::config::{Cluster, InitConfiguration, Node, split_endpoint, url};
 use crate::flags::Join;
@@ -13,8 +14,7 @@ use crate::host::{self, Host, PKI_DIR, kubeconfig_path, require_root, wait_for};
 use crate::members::Members;
 use crate::runtime::Runtime;
 use crate::shared_keys::{self, CertificateKey};
-use crate::token::JoinToken;
-use crate::{certificates, discovery, init, kubeconfig, kubelet, manifests, objects, preflight};
+use crate::{certificates, discovery, init, kubelet, manifests, objects, preflight};
 
 pub async fn run(flags: Join, host: &Host) -> Result<()> {
     require_root("join")?;
@@ -71,7 +71,7 @@ pub async fn run(flags: Join, host: &Host) -> Result<()> {
     }
     // A control plane's kubelet uses its own API server, and so depends on no other machine.
     let server = if flags.control_plane { node.server() } else { info.server };
-    let bootstrap = kubeconfig::with_credentials(
+    let bootstrap = kubeconfig::render::with_credentials(
         json!({"server": server, "certificate-authority-data": STANDARD.encode(&info.authority)}),
         json!({"token": token.bearer()}),
     )?;

@@ -63,7 +63,7 @@ impl Members {
     }
 
     pub async fn save_snapshot(&self, path: &std::path::Path) -> Result<()> {
-        let saved = etcd_cli::ctl::save_snapshot(&self.0, path).await;
+        let saved = etcd::client::save_snapshot(&self.0, path).await;
         saved.map_err(anyhow::Error::msg).context("saving a snapshot of etcd")
     }
 

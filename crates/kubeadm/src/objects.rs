@@ -7,11 +7,10 @@ use apimachinery::version::UPSTREAM;
 use client::{Client, Gvr, Patch};
 use oci::components::{DNS, UPSTREAM_REPOSITORY, add_on};
 use serde_json::{Map, Value, json};
+use settings::join_token::KUBEADM_GROUP as BOOTSTRAPPERS;
 
 use crate::config::{Cluster, File, PROXY_VERSION};
 use crate::host::{Host, wait_for};
-use crate::kubeconfig;
-use crate::token::KUBEADM_GROUP as BOOTSTRAPPERS;
 
 const RBAC: &str = "rbac.authorization.k8s.io/v1";
 pub const SYSTEM: &str = "kube-system";
@@ -96,7 +95,7 @@ pub async fn prepare_joins(
         config_map(
             "kube-public",
             "cluster-info",
-            json!({"kubeconfig": kubeconfig::cluster_info(server, authority)}),
+            json!({"kubeconfig": kubeconfig::render::cluster_info(server, authority)}),
         ),
     ];
     apply_all(admin, objects).await?;
@@ -273,7 +272,7 @@ async fn create_proxy(
     let connection = &mut config["clientConnection"];
     ensure!(connection.is_null() || connection.is_object(), "clientConnection must be an object");
     connection["kubeconfig"] = "/var/lib/kube-proxy/kubeconfig.conf".into();
-    let kubeconfig = kubeconfig::with_credentials(
+    let kubeconfig = kubeconfig::render::with_credentials(
         json!({"server": server, "certificate-authority": format!("{SERVICE_ACCOUNT_DIR}/ca.crt")}),
         json!({"tokenFile": format!("{SERVICE_ACCOUNT_DIR}/token")}),
     )?;

@@ -9,10 +9,10 @@ use client::Client;
 use jiff::SignedDuration;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use serde_json::{Map, json};
+use settings::join_token::{self, JoinToken};
 
 use crate::host::{Host, PKI_DIR};
 use crate::objects;
-use crate::token::{self, JoinToken};
 
 const NAME: &str = "kubeadm-certs";
 pub const FILES: [&str; 8] = [
@@ -93,7 +93,8 @@ pub async fn upload(host: &Host, admin: &Client, key: &CertificateKey) -> Result
     let metadata = json!({"name": NAME, "namespace": "kube-system", "ownerReferences": [owner]});
     objects::apply(admin, &json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data}))
         .await?;
-    objects::allow_reading(admin, "kubeadm:kubeadm-certs", "secrets", NAME, &[token::KUBEADM_GROUP]).await
+    objects::allow_reading(admin, "kubeadm:kubeadm-certs", "secrets", NAME, &[join_token::KUBEADM_GROUP])
+        .await
 }
 
 /// The path and content of each shared file.

@@ -5,12 +5,12 @@ use api::core::v1::Secret;
 use api::meta::v1::DeleteOptions;
 use client::{Client, ListParams};
 use jiff::{SignedDuration, Timestamp};
+use settings::join_token::{self, JoinToken};
 
 use crate::expiration::time_left;
 use crate::flags::{TokenCommand, Tokens};
 use crate::host::{self, Host};
 use crate::shared_keys::CertificateKey;
-use crate::token::{self, JoinToken};
 
 pub fn given_or_random(given: Option<&str>, host: &Host) -> Result<JoinToken> {
     given.map_or_else(|| Ok(JoinToken::random(&*host.entropy)), JoinToken::from_bearer)
@@ -31,7 +31,7 @@ pub async fn create(
     description: &str,
 ) -> Result<()> {
     admin
-        .create(&token.to_secret(token::KUBEADM_GROUP, expiration, description))
+        .create(&token.to_secret(join_token::KUBEADM_GROUP, expiration, description))
         .await
         .context("creating the token")
         .map(drop)
@@ -93,7 +93,7 @@ pub async fn run(flags: Tokens, host: &Host) -> Result<()> {
             println!("{line}");
         }
         TokenCommand::List => {
-            let tokens = ListParams::fields(format!("type={}", token::SECRET_TYPE));
+            let tokens = ListParams::fields(format!("type={}", join_token::SECRET_TYPE));
             let secrets = host::client(access()?)?
                 .list::<Secret>("kube-system", &tokens)
                 .await
@@ -103,10 +103,10 @@ pub async fn run(flags: Tokens, host: &Host) -> Result<()> {
         }
         TokenCommand::Delete { tokens } => {
             let admin = host::client(access()?)?;
-            let ids: Option<Vec<&str>> = tokens.iter().map(|text| token::id_of(text)).collect();
+            let ids: Option<Vec<&str>> = tokens.iter().map(|text| join_token::id_of(text)).collect();
             let ids = ids.context("give a token, or its ID: the six characters before the dot")?;
             for id in ids {
-                let (name, options) = (token::secret_name(id), DeleteOptions::default());
+                let (name, options) = (join_token::secret_name(id), DeleteOptions::default());
                 admin
                     .delete::<Secret>("kube-system", &name, &options)
                     .await

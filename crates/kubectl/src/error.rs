@@ -187,6 +187,12 @@ impl From<std::io::Error> for Error {
     }
 }
 
+impl From<kubeconfig::replace::PathError> for Error {
+    fn from(error: kubeconfig::replace::PathError) -> Error {
+        path_error(error.operation, &error.path, &error.source)
+    }
+}
+
 /// An operating system error in Go's words: `no such file or directory`.
 pub fn os_message(error: &std::io::Error) -> String {
     let text = error.to_string();

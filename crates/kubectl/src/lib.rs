@@ -13,7 +13,6 @@ mod connection;
 mod context;
 mod deletion;
 mod discovery;
-pub mod drain;
 mod error;
 mod flags;
 mod formats;
@@ -43,8 +42,6 @@ mod typed;
 
 pub use connection::Connection;
 pub use run::run;
-pub use settings::paths::in_kube_directory;
-pub use settings::rewrite::{FileLock, replace as replace_file};
 
 use context::Context;
 use error::{Error, Result, error, fail};

@@ -10,10 +10,8 @@ use anyhow::{Context, Result, bail};
 use kubelet::CgroupTree;
 use kubelet::config::{CgroupDriver, GracefulShutdown};
 use linux::cgroup::{Cgroups, Version};
-
-use crate::data_dir::Directory;
-use crate::problems::{Problem, Problems};
-use crate::settings::{Settings, options};
+use settings::problems::{Problem, Problems};
+use settings::{Directory, Settings, options};
 
 const DRIVERS: [CgroupDriver; 2] = [CgroupDriver::Cgroupfs, CgroupDriver::Systemd];
 const DRIVER_SUBJECT: &str = "cgroup driver";
@@ -301,9 +299,9 @@ fn block_on(request: impl Future<Output = systemd::Result<()>> + Send) -> Result
 #[cfg(test)]
 mod tests {
     use CgroupDriver::{Cgroupfs, Systemd};
+    use settings::problems::Severity;
 
     use super::*;
-    use crate::problems::Severity;
 
     #[test]
     fn running_pods_keep_their_driver() {

@@ -5,19 +5,20 @@
 use std::net::IpAddr;
 
 use anyhow::{Context, Result, bail};
+use api::Read as _;
 use api::core::v1::{ConfigMap, Node};
 use apiserver::authentication::records::USER;
 use components::datastore::{self, decode_object, objects};
-use components::world::World;
 use etcd::{Put, Store};
+use process::world::World;
 use serde::{Deserialize, Serialize};
+use settings::data_dir::learned::Learned;
+use settings::data_dir::missing_data;
+use settings::ip::ranges::Cidrs;
+use settings::options::PodNetworkMode;
+use settings::{Directory, Settings};
 
-use crate::data_dir::learned::Learned;
-use crate::data_dir::{Directory, missing_data};
-use crate::ip::ranges::Cidrs;
 use crate::node_settings::{NODE_SETTINGS, NodeSettings};
-use crate::settings::Settings;
-use crate::settings::options::PodNetworkMode;
 
 const KEY: &str = "/corten/v1/cluster";
 
@@ -93,7 +94,7 @@ impl ClusterRecord {
         let config_map = |name: &str| get(&format!("configmaps/kube-system/{name}"));
         let data = |name: &str, key: &str| Some(config_map(name)?["data"][key].as_str()?.to_owned());
         let own = config_map(NODE_SETTINGS)
-            .and_then(|object| tree::from_value::<ConfigMap>(object).ok())
+            .and_then(|object| ConfigMap::read_exactly(&object.to_string()).ok())
             .and_then(|published| NodeSettings::read(&published).ok());
         // kubeadm writes each of these fields on a line of its own.
         let kubeadm = data("kubeadm-config", "ClusterConfiguration").unwrap_or_default();
@@ -196,10 +197,10 @@ async fn write(settings: &Settings, store: &Store, ca: &str) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use apiserver::store_format::{codec, type_of};
+    use settings::example as settings;
     use tree::{Value, json};
 
     use super::*;
-    use crate::settings::example as settings;
 
     /// As the first release with this record stores it.
     const GOLDEN: &str = r#"{"podCidrs":"10.244.0.0/16","serviceCidrs":"10.96.0.0/16","domain":"cluster.local","podNetwork":"routes","nodeName":"a","ca":"PEM"}"#;

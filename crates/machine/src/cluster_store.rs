@@ -1,13 +1,10 @@
 //! The store that a cluster's settings name, and the client for its socket.
 
 use anyhow::{Result, anyhow, bail};
-use components::datastore::{Datastore, connect, is_members, open_with};
-use components::flags::etcd::EtcdFlags;
-use components::world::World;
-
-use crate::data_dir::Directory;
-use crate::data_dir::trial::Trial;
-use crate::settings::Settings;
+use components::datastore::{Datastore, connect, is_members, mirror_config, open_with};
+use process::world::World;
+use settings::data_dir::trial::Trial;
+use settings::{Directory, Settings};
 
 /// The configuration of the built-in store, alone or as a member. Deferred renewals need log format 3.
 pub fn config(directory: &Directory) -> etcd::Config {
@@ -22,7 +19,7 @@ pub async fn of_cluster(directory: &Directory, settings: &Settings, world: &Worl
     let path = directory.store();
     let has_data = path.join("meta").exists();
     let of_member = has_data && is_members(&path)?;
-    match settings.etcd.as_ref().and_then(EtcdFlags::mirror) {
+    match settings.etcd.as_ref().and_then(mirror_config) {
         None if of_member => bail!(
             "{} belongs to a member of an etcd cluster: name the members with --etcd-servers",
             path.display()
@@ -49,4 +46,43 @@ pub fn local_client(directory: &Directory) -> Result<etcd::client::Client> {
 /// The error for the message of a failed call of [`local_client`].
 pub fn call_error(message: &str) -> anyhow::Error {
     anyhow!("{}", message.trim_start_matches("etcdserver: "))
+}
+
+#[cfg(test)]
+mod tests {
+    use settings::data_dir::trial::{ProgramTrial, Stage};
+
+    use super::*;
+
+    /// Before another of the store's formats changes, it must learn to write the earlier one while
+    /// [`Trial::holds_formats`].
+    #[tokio::test]
+    async fn the_store_writes_a_newer_format_only_after_the_trial() {
+        let world = World::real();
+        for (stage, newer) in
+            [(Stage::Trying, None), (Stage::Healthy, None), (Stage::Committed, Some((b'l', 3)))]
+        {
+            let temporary = tempfile::tempdir().unwrap();
+            let directory = Directory::new(temporary.path()).unwrap();
+            directory.create().unwrap();
+            let mut trial = Trial::new("1f", stage, 300);
+            trial.program = Some(ProgramTrial {
+                path: "/new".into(),
+                version: "2".into(),
+                installed_path: "/old".into(),
+                installed_version: "1".into(),
+            });
+            trial.write(&directory).unwrap();
+            let opened = open_with(&directory.store(), config(&directory), &world).unwrap();
+            let revision = opened.store.put(etcd::Put::new("/lease", "1")).await.unwrap().revision;
+            opened.store.renew("/lease".into(), "2".into(), revision).await.unwrap().unwrap();
+            opened.close();
+            let files = std::fs::read_dir(directory.store()).unwrap();
+            let contents = files.filter_map(|file| std::fs::read(file.unwrap().path()).ok());
+            let headers =
+                contents.filter(|bytes| bytes.starts_with(b"corten-")).map(|bytes| (bytes[7], bytes[8]));
+            let expected = [(b'e', 1), (b'l', 2), (b'm', 1)].into_iter().chain(newer);
+            assert_eq!(std::collections::BTreeSet::from_iter(headers), expected.collect(), "{stage:?}");
+        }
+    }
 }

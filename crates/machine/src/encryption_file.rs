@@ -6,9 +6,7 @@ use anyhow::{Result, ensure};
 use apimachinery::clock::Entropy;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-
-use crate::data_dir::Directory;
-use crate::settings::Settings;
+use settings::{Directory, Settings};
 
 /// The name of the copy in `D/pki`.
 pub const COPY: &str = "encryption.yaml";
@@ -53,7 +51,7 @@ pub(crate) fn check_has_generated_key(directory: &Directory, file: &Path) -> Res
     let generated = std::fs::read_to_string(&copy).ok().filter(|text| text.starts_with(GENERATED));
     let Some(secret) = generated.as_deref().and_then(|text| text.split('"').nth(1)) else { return Ok(()) };
     ensure!(
-        components::text::read(file)?.contains(secret),
+        process::text::read(file)?.contains(secret),
         "--encryption-provider-config {}: Secrets are encrypted with the key of --secrets-encryption; add the \
          secretbox provider of {} to this file, after your own",
         file.display(),

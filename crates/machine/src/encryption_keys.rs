@@ -125,7 +125,7 @@ pub fn generate(configuration: &str, id: &str, entropy: &dyn Entropy) -> Result<
 
 /// The configuration in the user's `file`, with the added keys.
 pub fn read_with_added(pki: &Path, file: &Path) -> Result<String> {
-    with_added(components::text::read(file)?, &load(pki)?)
+    with_added(process::text::read(file)?, &load(pki)?)
 }
 
 fn with_added(configuration: String, keys: &[AddedKey]) -> Result<String> {
@@ -156,7 +156,7 @@ fn with_added(configuration: String, keys: &[AddedKey]) -> Result<String> {
 #[cfg(test)]
 mod tests {
     use apiserver::encryption::configuration::{Provider, read};
-    use components::world::World;
+    use process::world::World;
 
     use super::*;
 

@@ -14,10 +14,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use components::mounts;
 use linux::inotify::FileWatch;
+use settings::Directory;
+use settings::problems::{Problem, Problems};
 use tasks::Tasks;
-
-use crate::data_dir::Directory;
-use crate::problems::{Problem, Problems};
 
 const UPSTREAM_ROOT: &str = "/var/lib/kubelet";
 /// Exists where k3s has run. Its uninstall script deletes [`UPSTREAM_ROOT`].

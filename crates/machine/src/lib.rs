@@ -1,4 +1,4 @@
-//! One machine of a cluster: its [`Settings`], its data [`Directory`], and the checks of its host.
+//! One machine of a cluster: its certificates, snapshots and service, and the checks of its host.
 //!
 //! [`resolve`] turns flags, the configuration file and the saved settings into the settings of a start.
 //! [`configs`] derives each part's own configuration from them. Starting those parts is left to `supervisor`.
@@ -13,7 +13,6 @@ pub mod cluster_record;
 pub mod cluster_store;
 pub mod configs;
 pub mod container_runtime;
-pub mod data_dir;
 pub mod encryption_file;
 pub mod encryption_keys;
 pub mod ip;
@@ -24,14 +23,9 @@ pub mod node_address;
 pub mod node_settings;
 pub mod pod_logs;
 pub mod preflight;
-pub mod problems;
 pub mod purge;
 pub mod resolve;
 pub mod selinux;
 pub mod service;
-pub mod settings;
 pub mod snapshots;
 pub mod test_node;
-
-pub use data_dir::Directory;
-pub use settings::{Role, Settings};

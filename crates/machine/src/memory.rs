@@ -6,10 +6,10 @@
 use anyhow::{Context, Result};
 use kubelet::config::{Signal, Threshold};
 use linux::cgroup::{Cgroups, Version};
+use settings::options::ContainerRuntime;
+use settings::{Role, Settings};
 
 use crate::service::{Manager, units};
-use crate::settings::options::ContainerRuntime;
-use crate::settings::{Role, Settings};
 
 const MIB: u64 = 1 << 20;
 /// For containerd or another runtime's daemon, and its shims.

@@ -3,9 +3,8 @@
 use anyhow::{Context, Result};
 use api::core::v1::ConfigMap;
 use serde::{Deserialize, Serialize};
-
-use crate::ip::ranges::Ranges;
-use crate::settings::options::{Feature, PodNetworkMode};
+use settings::ip::ranges::Ranges;
+use settings::options::{Feature, PodNetworkMode};
 
 /// The ConfigMap with the [`NodeSettings`].
 pub const NODE_SETTINGS: &str = "corten-node-settings";

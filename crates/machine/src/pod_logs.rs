@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use nix::unistd::{AccessFlags, access};
+use settings::Directory;
+use settings::problems::{Problem, Problems};
 use tasks::Tasks;
 
-use crate::data_dir::Directory;
 use crate::kubelet_root;
-use crate::problems::{Problem, Problems};
 
 const SHARED: &str = "/var/log/pods";
 const LINKS: &str = "/var/log/containers";

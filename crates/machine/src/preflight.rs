@@ -5,9 +5,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
 use linux::program::find;
-
-use crate::settings::Settings;
-use crate::settings::options::ContainerRuntime;
+use settings::Settings;
+use settings::options::ContainerRuntime;
 
 /// A required program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,17 +6,17 @@ use anyhow::{Context, Result};
 use api::core::v1::ConfigMap;
 use apimachinery::version::GIT_VERSION;
 use client::{Client, Patch};
-use kubeadm::token::{K3S_GROUP, KUBEADM_GROUP, NAMESPACE, NODE_GROUP};
-use machine::Directory;
 use machine::configs::membership::JoinedNodesConfig;
 use machine::node_settings::{NODE_SETTINGS, NodeSettings, SETTINGS_KEY};
+use settings::Directory;
+use settings::join_token::{K3S_GROUP, KUBEADM_GROUP, NAMESPACE, NODE_GROUP};
 use tree::{Value, json};
 
 use crate::node_roles::grant;
 
 /// Applies the ConfigMaps and the permissions to read them. The client is an administrator's.
 pub async fn publish(directory: &Directory, config: &JoinedNodesConfig, client: &Client) -> Result<()> {
-    let ca = components::text::read(&directory.authority())?;
+    let ca = process::text::read(&directory.authority())?;
     for (namespace, name, key, text) in config_maps(config, &ca)? {
         let mut object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
         object["data"] = tree::to_value(std::collections::BTreeMap::from([(key, text)]))?;
@@ -70,7 +70,7 @@ fn config_maps(
         disabled,
     })?;
     let server = config.public_endpoint;
-    let kubeconfig = kubeadm::kubeconfig::cluster_info(&format!("https://{server}"), ca);
+    let kubeconfig = kubeconfig::render::cluster_info(&format!("https://{server}"), ca);
     let cluster = format!(
         "apiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\nkubernetesVersion: {}\n\
          networking:\n  dnsDomain: {domain}\n  podSubnet: {}\n  serviceSubnet: {}\n",

@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use client::Client;
-use components::world::World;
 use jiff::Timestamp;
-use kubeadm::token::{JoinToken, KUBEADM_GROUP, NODE_GROUP};
 use machine::configs::membership::JoinedNodesConfig;
-use machine::{Directory, Settings};
+use process::world::World;
+use replication::server_tokens;
 use serde::{Deserialize, Serialize};
+use settings::join_token::{JoinToken, KUBEADM_GROUP, NODE_GROUP};
+use settings::{Directory, Settings};
 
-use crate::{cluster_info, server_tokens};
+use crate::cluster_info;
 
 const DEFAULT_WORKER_TTL: Duration = Duration::from_secs(24 * 3600);
 
@@ -58,7 +59,7 @@ pub async fn create(
         );
     }
     let World { clock, entropy } = World::real();
-    let token = JoinToken::generate(&components::text::read(&directory.authority())?, &*entropy)?;
+    let token = JoinToken::generate(&process::text::read(&directory.authority())?, &*entropy)?;
     if joiner.is_member() {
         let expires = server_tokens::create(directory, settings, &token, ttl, description).await?.expires;
         // Not the virtual IP, which is gone while the first server restarts.

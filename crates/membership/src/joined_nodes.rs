@@ -4,20 +4,20 @@
 use anyhow::{Context, Result};
 use api::rbac::v1::{ClusterRole, ClusterRoleBinding};
 use client::{Client, Kind};
-use components::world::World;
-use machine::Directory;
 use machine::configs::membership::JoinedNodesConfig;
+use node_link::ca_refresh::ROOT_CA_CONFIG_MAP;
+use process::world::World;
+use replication::rotation_record::ANNOUNCEMENT;
+use settings::Directory;
 use tokio_util::sync::CancellationToken;
 use tree::{Value, json};
 
-use crate::ca_refresh::ROOT_CA_CONFIG_MAP;
 use crate::node_roles::grant_to_nodes;
-use crate::rotation_record::ANNOUNCEMENT;
 use crate::{cluster_info, node_approver};
 
 /// The role for provisioning local volumes; see [`addons::storage_class`].
 const PROVISIONERS: &str = "corten:local-path-provisioner";
-/// The role for fetching the renewed CA certificate; see [`crate::ca_refresh`].
+/// The role for fetching the renewed CA certificate; see [`node_link::ca_refresh`].
 const CA_READERS: &str = "corten:root-ca-reader";
 /// The role that lets the DNS of each node read the ConfigMap `coredns-custom`.
 const DNS_READERS: &str = "corten:dns-custom-reader";

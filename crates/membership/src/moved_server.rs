@@ -1,7 +1,7 @@
 //! Tells other machines where a server is that has a new address: by itself, or for `corten restart --server`.
 //!
 //! The server connects to the kubelet port of each worker that it has not heard from. A worker without a server
-//! tries its callers; see [`crate::failover`].
+//! tries its callers; see [`node_link::failover`].
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -11,18 +11,19 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use api::coordination::v1::Lease;
 use api::core::v1::Node;
 use client::{Access, Backoff, Client, HttpTransport, Kind as _, ListParams, Transport as _};
-use components::world::World;
 use machine::certificates::{API_SERVER_NAME, worker};
 use machine::configs::membership::MemberConfig;
-use machine::data_dir::known_servers::KnownServers;
-use machine::data_dir::learned::Learned;
-use machine::{Directory, Role, Settings};
+use node_link::address_conflicts::internal_ips;
+use node_link::{discovery, failover};
+use process::world::World;
+use replication::peer_tls::PeerTls;
+use settings::data_dir::known_servers::KnownServers;
+use settings::data_dir::learned::Learned;
+use settings::{Directory, Role, Settings};
 use tasks::{Finished, Tasks};
 use tokio::time::{sleep, timeout};
 
-use crate::address_conflicts::internal_ips;
-use crate::replication::peer_tls::PeerTls;
-use crate::{discovery, failover, node_approver};
+use crate::node_approver;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long each round of calls lasts. A worker may be off for weeks.

@@ -11,14 +11,13 @@ use api::core::v1::Node;
 use api::rbac::v1::ClusterRole;
 use apimachinery::clock::Clock;
 use apiserver::authentication::records::REMOVED_NODE;
-use client::{Client, ListParams, Patch};
+use client::{Client, ListParams, Patch, optional};
 use jiff::Timestamp;
 use kinds::certificates::signers::ParsedCsr;
 use pki::issue::BACKDATE_SECONDS;
 use pki::plan::parse_certificate;
 
 use crate::node_approver;
-use crate::optional;
 
 /// Whether a machine may have a certificate for this name, also if its Node is deleted or has never existed.
 pub async fn is_known(client: &Client, name: &str) -> Result<bool> {

@@ -13,14 +13,13 @@ use api::meta::v1::{DeleteOptions, Preconditions};
 use apiserver::authentication::records::{self, REMOVED_NODE, USER};
 use apiserver::authentication::user_token::{self, MAX_NAME_BYTES};
 use apiserver::authorization::rbac::GROUP;
-use client::{Client, Dynamic, Gvr, ListParams, Patch};
-use components::world::World;
+use client::{Client, Dynamic, Gvr, ListParams, Patch, optional};
+use machine::admin_kubeconfig;
 use machine::certificates::API_SERVER_NAME;
-use machine::{Directory, Settings, admin_kubeconfig};
+use process::world::World;
 use serde::Serialize;
+use settings::{Directory, Settings};
 use tree::{Value, json};
-
-use crate::optional;
 
 #[derive(Debug, Serialize)]
 pub struct User {
@@ -120,14 +119,14 @@ pub async fn add(
     (client, creator): (&Client, &Client),
     NewUser { name, role, namespace }: NewUser<'_>,
 ) -> Result<String> {
-    let ca = components::text::read(&directory.authority())?;
+    let ca = process::text::read(&directory.authority())?;
     check_name(client, name).await?;
     let role_kind = role_kind(client, role, namespace).await?;
     let (token, record) = user_token::generate(name, &*World::real().entropy);
     let (cluster, server) =
         (admin_kubeconfig::name(directory, settings), format!("https://{}", settings.public_endpoint()));
     let kubeconfig =
-        kubeadm::kubeconfig::with_token(&cluster, &server, API_SERVER_NAME, &ca, name, &token, namespace)?;
+        kubeconfig::render::with_token(&cluster, &server, API_SERVER_NAME, &ca, name, &token, namespace)?;
     let (records, record_name) = (rbac(client, records::RESOURCE), USER.role_name(name));
     let record = rbac(creator, records::RESOURCE).create("", &record).await;
     let record = record.with_context(|| format!("creating the user {name}"))?;

@@ -9,13 +9,13 @@ use apiserver::authentication::jwt::SigningKey;
 use components::api_server::{Kubelets, TokenKeys};
 use components::apiserver::Credentials;
 use components::apiserver::in_process::{Arguments, Options, Server, front_proxy};
-use components::world::World;
 use controllers::{AuthorityFiles, RootCa, Signers, TokenKey};
 use etcd::Store;
 use jiff::Timestamp;
 use pki::identity::Identity;
 use pki::issue::CertificateAuthority;
 use pki::layout::{API_SERVER, service_names};
+use process::world::World;
 use tasks::Tasks;
 
 use crate::Config;

@@ -62,13 +62,16 @@ impl ShiftedRuntime {
     /// Moves the clock and the timers together: no task of this runtime runs in between.
     pub async fn advance(&self, milliseconds: u64) -> Result<()> {
         let clock = self.clock.clone();
-        let jump = self.handle.spawn(async move {
-            clock.offset_milliseconds.fetch_add(milliseconds, Ordering::SeqCst);
-            tokio::time::pause();
-            // Its first poll moves the timers. Then it yields, and a paused runtime might skip further ahead.
-            tokio::time::advance(Duration::from_millis(milliseconds)).now_or_never();
-            tokio::time::resume();
-        });
+        let jump = self.handle.spawn(
+            async move {
+                clock.offset_milliseconds.fetch_add(milliseconds, Ordering::SeqCst);
+                tokio::time::pause();
+                // Its first poll moves the timers. Then it yields, and a paused runtime might skip further ahead.
+                tokio::time::advance(Duration::from_millis(milliseconds)).now_or_never();
+                tokio::time::resume();
+            }
+            .boxed(),
+        );
         jump.await.context("moving the controllers' timers")
     }
 }

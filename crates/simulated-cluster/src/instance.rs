@@ -10,10 +10,11 @@ use apimachinery::clock::Clock as _;
 use apiserver::audit::Auditor;
 use apiserver::server::{ApiServer, serve, tls};
 use components::apiserver::in_process::Server;
-use components::world::World;
 use etcd::Store;
 use etcd::disk::RealDisk;
+use futures::FutureExt as _;
 use jiff::Timestamp;
+use process::world::World;
 use tasks::Tasks;
 use tokio::runtime::{Builder, Runtime};
 
@@ -89,7 +90,8 @@ impl Instance {
             let acceptor = tls::Acceptor::new(certificates, &agreement).context("preparing TLS")?;
             let own = server.clone();
             // On a worker, whose stack has a known size.
-            let bootstrapped = tokio::spawn(async move { apiserver::bootstrap::run(&own).await }).await?;
+            let bootstrapped =
+                tokio::spawn(async move { apiserver::bootstrap::run(&own).await }.boxed()).await?;
             bootstrapped.map_err(anyhow::Error::new).context("creating the bootstrap objects")?;
             // Connections have waited in the listener's backlog so far.
             let listener = tokio::net::TcpListener::from_std(listener.try_clone()?)?;
@@ -126,15 +128,18 @@ impl Instance {
     async fn settle(&self, controllers: &ShiftedRuntime) {
         let store = self.store.handle.clone();
         // On the controllers' thread, so that it lasts longer while they are busy without writing.
-        let quiet = controllers.handle.spawn(async move {
-            let (begun, mut seen) = (Instant::now(), None);
-            while seen.replace(store.revision()) != seen && begun.elapsed() < SETTLE_TIMEOUT {
-                let round = Instant::now();
-                tokio::time::sleep(QUIET_PERIOD).await;
-                // A timer that is this late shows a busy thread.
-                seen = seen.filter(|_| round.elapsed() < QUIET_PERIOD + QUIET_PERIOD / 4);
+        let quiet = controllers.handle.spawn(
+            async move {
+                let (begun, mut seen) = (Instant::now(), None);
+                while seen.replace(store.revision()) != seen && begun.elapsed() < SETTLE_TIMEOUT {
+                    let round = Instant::now();
+                    tokio::time::sleep(QUIET_PERIOD).await;
+                    // A timer that is this late shows a busy thread.
+                    seen = seen.filter(|_| round.elapsed() < QUIET_PERIOD + QUIET_PERIOD / 4);
+                }
             }
-        });
+            .boxed(),
+        );
         let _ = quiet.await;
     }
 }

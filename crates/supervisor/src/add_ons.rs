@@ -7,11 +7,11 @@ use addons::manifests::{self, Controller, shared};
 use addons::{helm, unsupported_features};
 use anyhow::Result;
 use client::Client;
-use components::world::World;
 use futures::FutureExt as _;
-use machine::problems::Problems;
-use machine::settings::options::Feature;
-use machine::{Directory, Settings};
+use process::world::World;
+use settings::options::Feature;
+use settings::problems::Problems;
+use settings::{Directory, Settings};
 use tasks::{Finished, Tasks};
 
 /// How long the start waits for the first pass, so that `up` can print its problems. containerd starts

@@ -6,13 +6,13 @@ use addons::dns_objects;
 use anyhow::{Context, Result};
 use client::{Backoff, SharedInformers};
 use component_base::endpoints::tls_of_files;
-use components::world::World;
 use machine::configs::monitoring::MonitoringConfig;
-use machine::data_dir::reserve;
-use machine::problems::Problems;
-use machine::settings::options::Feature;
-use machine::{Directory, Settings};
 use network::status::{Failure, Part};
+use process::world::World;
+use settings::data_dir::reserve;
+use settings::options::Feature;
+use settings::problems::Problems;
+use settings::{Directory, Settings};
 use tasks::Tasks;
 
 use crate::edge::{self, Edge};

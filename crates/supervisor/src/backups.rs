@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use anyhow::Result;
 use client::Client;
-use components::world::World;
+use cluster_backup::backup_record::{BackupRecord, Reason};
+use cluster_backup::backup_schedule;
 use exposition::Samples;
 use jiff::Timestamp;
 use kubelet::MetricsSources;
 use machine::configs::backups::BackupSchedule;
-use machine::{Directory, Settings};
-use membership::backup_record::{BackupRecord, Reason};
-use membership::backup_schedule;
+use process::world::World;
+use settings::{Directory, Settings};
 use tasks::{Finished, Tasks};
 
 /// A scrape does not wait longer for a control plane that is down.

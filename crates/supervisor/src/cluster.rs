@@ -7,12 +7,13 @@ use anyhow::{Context, Result, bail};
 use client::Client;
 use components::api_server::ServerHandle;
 use components::datastore::{self, Datastore};
-use components::world::World;
 use futures::future::LocalBoxFuture;
-use machine::{Directory, Role, Settings, configs, pod_logs, snapshots};
-use membership::rollout::agent::{self, Link};
-use membership::rollout::records::Records;
-use membership::saved_state::SERVER_TIMEOUT;
+use machine::{configs, pod_logs, snapshots};
+use node_link::saved_state::SERVER_TIMEOUT;
+use process::world::World;
+use rollout::agent::{self, Link};
+use rollout::records::Records;
+use settings::{Directory, Role, Settings};
 use tasks::Tasks;
 
 use crate::component_metrics::StoreMetrics;
@@ -122,7 +123,7 @@ impl<'a> Startup<'a> {
         let &Startup { directory, settings, progress, tasks, .. } = self;
         let world = self.world.clone();
         Box::pin(async move {
-            components::executor::start_urgent_runtime(tasks)?;
+            process::executor::start_urgent_runtime(tasks)?;
             store::open(directory, settings, &world, progress, tasks).await
         })
     }
@@ -307,7 +308,7 @@ async fn start_node(
         let node = node::start(directory, settings, clients, parts, world, tasks);
         let log = || match &settings.container_runtime_endpoint {
             Some(endpoint) => format!("see the log of the runtime at {endpoint}"),
-            None if settings.own_runtime() == Some(machine::settings::options::ContainerRuntime::Builtin) => {
+            None if settings.own_runtime() == Some(settings::options::ContainerRuntime::Builtin) => {
                 format!("corten logs{} shows its progress", directory.as_flag())
             }
             None => format!("its log is {}", directory.containerd().join("containerd.log").display()),

@@ -8,13 +8,13 @@ use client::{Client, SharedInformers};
 use components::client_metrics;
 use components::controller_manager::in_process as controller_args;
 use components::scheduler::in_process as scheduler_args;
-use components::world::World;
 use controllers::{AuthorityFiles, Controllers, RootCa, Signers, TokenKey};
 use futures::future::BoxFuture;
 use machine::configs::{self, component_options};
 use machine::snapshots::Snapshots;
-use machine::{Directory, Settings};
+use process::world::World;
 use scheduler::Scheduler;
+use settings::{Directory, Settings};
 use tasks::Tasks;
 
 use crate::component_metrics::ControlPlaneMetrics;

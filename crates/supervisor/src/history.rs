@@ -7,9 +7,8 @@ use anyhow::{Context, Result};
 use apiserver::history::{self, Config};
 use apiserver::server::ApiServer;
 use etcd::disk::RealDisk;
-use machine::problems::{Problem, Problems};
-use machine::settings::history_options;
-use machine::{Directory, Settings};
+use settings::problems::{Problem, Problems};
+use settings::{Directory, Settings, history_options};
 use tasks::{Finished, Tasks};
 
 const SUBJECT: &str = "history";

@@ -9,7 +9,7 @@ use apimachinery::clock::Entropy;
 use client::{Client, Patch, SharedInformers};
 use ingress::controller::{DivertedPorts, TakenPorts, open_free_ports};
 use ingress::model::ListenPort;
-use machine::problems::{Problem, Problems};
+use settings::problems::{Problem, Problems};
 use tasks::Tasks;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};

@@ -6,10 +6,10 @@ use std::time::Duration;
 use api::coordination::v1::Lease;
 use api::meta::v1::MicroTime;
 use client::{Client, LeaderConfig, LeaderElector};
-use components::world::World;
 use futures::future::{BoxFuture, FutureExt as _};
-use machine::data_dir::restart_notice::RestartNotice;
-use machine::{Directory, Settings};
+use process::world::World;
+use settings::data_dir::restart_notice::RestartNotice;
+use settings::{Directory, Settings};
 use tasks::{Exit, Tasks};
 use tokio::sync::watch;
 

@@ -4,15 +4,15 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use components::world::World;
 use exposition::Samples;
 use kubelet::MetricsSources;
 use machine::certificates::EXPIRATION_METRIC;
 use machine::configs::membership::MemberConfig;
-use machine::problems::{Problem, Problems, Severity};
 use machine::snapshots::{self, Snapshots};
-use machine::{Directory, Settings};
-use membership::replication::survey::{self, Server};
+use process::world::World;
+use replication::survey::{self, Server};
+use settings::problems::{Problem, Problems, Severity};
+use settings::{Directory, Settings};
 
 use crate::component_metrics::ControlPlaneMetrics;
 

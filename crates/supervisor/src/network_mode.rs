@@ -4,15 +4,15 @@
 use anyhow::Result;
 use api::core::v1::ConfigMap;
 use client::{Client, Informer, ListParams};
-use components::world::World;
-use kubeadm::token::NAMESPACE;
-use machine::data_dir::learned::Learned;
 use machine::node_settings::{NODE_SETTINGS, NodeSettings};
-use machine::problems::{Problem, Problems};
 use machine::resolve::network_mode::replaces_plugin;
-use machine::settings::options::{Feature, PodNetworkMode};
-use machine::{Directory, Role, Settings};
-use membership::replication::Restart;
+use process::world::World;
+use replication::Restart;
+use settings::data_dir::learned::Learned;
+use settings::join_token::NAMESPACE;
+use settings::options::{Feature, PodNetworkMode};
+use settings::problems::{Problem, Problems};
+use settings::{Directory, Role, Settings};
 use tasks::Tasks;
 use tokio::sync::watch;
 
@@ -88,7 +88,7 @@ mod tests {
     fn a_worker_adopts_the_published_mode_and_a_server_reports_it() {
         let temporary = tempfile::tempdir().unwrap();
         let directory = Directory::new(temporary.path()).unwrap();
-        let server = machine::settings::example();
+        let server = settings::example();
         let worker = Settings { server: Some("https://192.0.2.9:6443".into()), ..server.clone() };
         for (settings, published, restarts, problems, next_start) in [
             (&worker, PodNetworkMode::Routes, false, 0, PodNetworkMode::Routes),

@@ -12,13 +12,13 @@ use anyhow::{Context, Result, bail, ensure};
 use api::core::v1::Node;
 use client::{Access, Client, HttpTransport, SharedInformers};
 use components::kubelet::network_gate;
-use components::world::World;
-use machine::Directory;
 use machine::configs::network::{HOST_RESOLV_CONF, firewall_config, routes_mode};
 use machine::configs::network_pod::{CNI_DIR, NetworkPodConfig, STATE_DIR};
 use network::status::Status;
 use network::{cni, dns, firewall, policy, routes};
+use process::world::World;
 use serde::{Deserialize, Serialize};
+use settings::Directory;
 use tasks::Tasks;
 use tokio::sync::watch;
 
@@ -208,7 +208,7 @@ pub async fn cleanup() -> Result<bool> {
     if !file.exists() {
         return Ok(false);
     }
-    let saved: NetworkPod = serde_json::from_str(&components::text::read(&file)?)
+    let saved: NetworkPod = serde_json::from_str(&process::text::read(&file)?)
         .with_context(|| format!("reading {}", file.display()))?;
     let Parts { cni, firewall, policy, proxy, routes } = saved.parts()?;
     proxy::cleanup(&proxy).await.context("removing the pod network's rules")?;

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use apiserver::network_peer::SUBRESOURCE;
 use client::{Backoff, Client, Gvr};
-use components::world::World;
 use kubelet::{Kubelet, NetworkGate};
-use machine::problems::{Problem, Problems};
-use machine::settings::options::Feature;
-use machine::{Directory, Settings};
 use network::status::{Failure, Part};
 use network::{cni, policy};
+use process::world::World;
+use settings::options::Feature;
+use settings::problems::{Problem, Problems};
+use settings::{Directory, Settings};
 use tasks::Tasks;
 use tree::{Value, json};
 

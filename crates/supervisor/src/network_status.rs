@@ -3,10 +3,10 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use machine::Directory;
 use machine::configs::network::problem;
-use machine::problems::Problems;
 use network::status::{Failure, Part, Results, Status};
+use settings::Directory;
+use settings::problems::Problems;
 
 /// How long [`settled`] waits.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);

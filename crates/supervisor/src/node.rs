@@ -7,13 +7,13 @@ use client::Client;
 use components::certificates::metrics::RenewalMetrics;
 use components::client_metrics;
 use components::kubelet::metrics::build_kubelet;
-use components::world::World;
 use machine::certificates::worker::{access_as_joined, own_certificates};
-use machine::data_dir::{node_conf, reserve};
-use machine::{Directory, Role, Settings};
-use membership::ca_refresh;
 use membership::key_rotation::node::NodeKeys;
-use membership::saved_state::SavedState;
+use node_link::ca_refresh;
+use node_link::saved_state::SavedState;
+use process::world::World;
+use settings::data_dir::{node_conf, reserve};
+use settings::{Directory, Role, Settings};
 use tasks::Tasks;
 
 use crate::control_plane::Admin;
@@ -53,7 +53,7 @@ impl Clients {
         serving.offer(Some(&saved.kubelet))?;
         let access = access_as_joined(directory, settings, world)?;
         let (sender, listed) = tokio::sync::watch::channel(Vec::new());
-        let way = membership::failover::start(directory, settings, access.clone(), sender, world, tasks)?;
+        let way = node_link::failover::start(directory, settings, access.clone(), sender, world, tasks)?;
         let saved_state = SavedState::new(way, directory, &settings.node_name);
         let client = |agent: &str| Client::new(Arc::new(saved_state.clone()), agent);
         let renewals = RenewalMetrics::default();

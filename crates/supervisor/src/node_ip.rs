@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use machine::{Directory, Settings, node_address};
+use machine::node_address;
+use settings::{Directory, Settings};
 use tasks::Tasks;
 use tokio_util::sync::CancellationToken;
 

@@ -7,8 +7,8 @@ use anyhow::{Context as _, Result};
 use apiserver::server::ApiServer;
 use client::{Client, Transport};
 use machine::snapshots::Snapshots;
-use machine::{Directory, Settings};
-use membership::saved_state::{self, SavedState};
+use node_link::saved_state::{self, SavedState};
+use settings::{Directory, Settings};
 use tokio::sync::watch;
 
 use crate::component_metrics::ControlPlaneMetrics;

@@ -12,10 +12,10 @@ use client::{Client, Patch};
 use components::component_args::last_value;
 use linux::netlink::IpNet;
 use machine::configs::kubelet::{is_allowed_for_kubelet, is_same_slot};
-use machine::problems::{Problem, Problems};
-use machine::{Directory, Role, Settings};
 use network::policy::CONTROL_PLANE_LABEL;
 use serde::{Deserialize, Serialize};
+use settings::problems::{Problem, Problems};
+use settings::{Directory, Role, Settings};
 use tasks::Tasks;
 use tree::json;
 

@@ -5,11 +5,11 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use api::core::v1::{Node, NodeCondition};
 use client::{Client, Informer, ListParams};
-use components::world::World;
 use jiff::Timestamp;
 use machine::check::pressures;
-use machine::problems::{Problem, Problems};
-use machine::{Directory, Role, Settings};
+use process::world::World;
+use settings::problems::{Problem, Problems};
+use settings::{Directory, Role, Settings};
 use tasks::Tasks;
 use tokio::sync::watch;
 

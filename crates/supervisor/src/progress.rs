@@ -5,9 +5,9 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use machine::Directory;
-use machine::data_dir::run_record::{Log, Outcome, RunRecord};
-use machine::problems::{Problem, Severity};
+use settings::Directory;
+use settings::data_dir::run_record::{Log, Outcome, RunRecord};
+use settings::problems::{Problem, Severity};
 use systemd::notify;
 
 /// The prefixes of a start's last line, without and with errors.

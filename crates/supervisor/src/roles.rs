@@ -1,7 +1,7 @@
 //! What each role runs.
 
-use machine::Role::{self, Server, Witness, Worker};
-use machine::Settings;
+use settings::Role::{self, Server, Witness, Worker};
+use settings::Settings;
 
 /// The parts in start order, with the roles that run them. `--disable` turns off features within a part.
 #[rustfmt::skip]

@@ -14,7 +14,7 @@ use futures::StreamExt as _;
 use http_body_util::BodyExt as _;
 use ingress::controller::PORTS_KEY;
 use ingress::model::ListenPort;
-use machine::problems::{Problem, Problems};
+use settings::problems::{Problem, Problems};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use traffic::{Changes, Section, Traffic};

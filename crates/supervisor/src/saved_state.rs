@@ -7,9 +7,9 @@ use api::discovery::v1::EndpointSlice;
 use client::SharedInformers;
 use kubelet::Kubelet;
 use machine::configs::network::cni_config;
-use machine::{Directory, Settings};
-use membership::saved_state::SavedState;
 use network::cni::AddressRequest;
+use node_link::saved_state::SavedState;
+use settings::{Directory, Settings};
 use tasks::Tasks;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use anyhow::{Context, Result};
 use components::proxy::in_process::ProxySetup;
 use components::proxy::{health as pages, in_process as proxy_args};
-use components::world::World;
 use machine::configs::{component_options, configure};
-use machine::problems::{Problem, Problems};
-use machine::settings::options::Feature;
-use machine::{Directory, Settings};
+use process::world::World;
+use settings::options::Feature;
+use settings::problems::{Problem, Problems};
+use settings::{Directory, Settings};
 use tasks::Tasks;
 
 /// Applies `--kube-proxy-arg` to the proxy's default configuration, and to the kernel's conntrack settings.

@@ -2,13 +2,14 @@
 
 use anyhow::Result;
 use components::datastore::Datastore;
-use components::world::World;
 use etcd::mirror::MirrorError;
 use machine::configs::membership::MemberConfig;
-use machine::{Directory, Settings, cluster_store, node_address};
+use machine::{cluster_store, node_address};
 use membership::key_rotation::{self, ledger::Ledger};
-use membership::replication::survey::NO_MAJORITY_REMEDY;
-use membership::replication::{member, members};
+use process::world::World;
+use replication::survey::NO_MAJORITY_REMEDY;
+use replication::{member, members};
+use settings::{Directory, Settings};
 use tasks::Tasks;
 
 use crate::progress::Progress;

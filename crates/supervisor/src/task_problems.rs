@@ -1,7 +1,7 @@
 //! Reports failed tasks as problems, which `corten status` prints.
 
-use machine::Directory;
-use machine::problems::{Problem, Problems};
+use settings::Directory;
+use settings::problems::{Problem, Problems};
 use tasks::{Policy, Registry, TaskStatus};
 
 /// The registry for the tasks of `up` and `join`.

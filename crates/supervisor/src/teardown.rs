@@ -5,8 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use machine::problems::Problems;
-use machine::{Directory, Settings, cgroups};
+use machine::cgroups;
+use settings::problems::Problems;
+use settings::{Directory, Settings};
 
 use crate::runtime;
 use crate::runtime::removal::{
@@ -22,7 +23,7 @@ pub async fn run(directory: &Directory, settings: &Settings, max_grace: Option<D
         true => Ok(()),
         false => {
             let key = network::routes::remove_saved_key(&directory.wireguard_key());
-            let state = membership::saved_state::remove(directory).context("removing the saved state");
+            let state = node_link::saved_state::remove(directory).context("removing the saved state");
             state.and(key.context("removing the WireGuard key"))
         }
     };
@@ -96,7 +97,7 @@ mod tests {
 
         let temporary = tempfile::tempdir().unwrap();
         let directory = Directory::new(temporary.path()).unwrap();
-        let settings = machine::settings::example();
+        let settings = settings::example();
         std::fs::create_dir_all(directory.containerd().join("root")).unwrap();
         // The directory cannot be created, as on a full disk.
         std::fs::write(directory.cni(), "").unwrap();

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 
 use anyhow::{Context, Result};
-use components::logging::{LogQueue, MAX_FILE_SIZE, RotatingLog};
 use ingress::data_plane::AccessLog;
-use machine::Directory;
-use machine::problems::{Problem, Problems};
 use machine::service::units::machine_is_stopping;
+use process::logging::{LogQueue, MAX_FILE_SIZE, RotatingLog};
+use settings::Directory;
+use settings::problems::{Problem, Problems};
 use tasks::Tasks;
 use traffic::{Config, Serving, Traffic};
 
@@ -27,7 +27,7 @@ pub async fn start(directory: &Directory, tasks: &Tasks) -> Traffic {
     let remedy = format!("Corten keeps starting it; `corten logs{}` has its errors", directory.as_flag());
     let of_saving = problems.clone();
     let config = Config {
-        program: components::environment::own_program(),
+        program: process::environment::own_program(),
         arguments: vec![COMMAND.into()],
         run_directory: run_directory(directory),
         data_directory: directory.root.clone(),

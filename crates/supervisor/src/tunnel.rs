@@ -15,13 +15,14 @@ use apiserver::proxy::node_tunnel::{
 };
 use bytes::Bytes;
 use client::{Access, HttpTransport};
+use futures::FutureExt as _;
 use http::{Request, Response, StatusCode, header};
 use http_body_util::Empty;
 use hyper::body::Incoming;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use machine::Directory;
-use machine::problems::{Problem, Problems};
+use settings::Directory;
+use settings::problems::{Problem, Problems};
 use tasks::Tasks;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
@@ -183,7 +184,9 @@ async fn serve(connection: Upgraded, kubelet: SocketAddr) -> hyper::Result<()> {
             let mut response = Response::new(Empty::<Bytes>::new());
             match linux::tcp::connect(&kubelet.ip().to_string(), kubelet.port()).await {
                 #[expect(clippy::disallowed_methods, reason = "one stream, on which nothing else depends")]
-                Ok(socket) => drop(tokio::spawn(closed.run_until_cancelled_owned(relay(request, socket)))),
+                Ok(socket) => {
+                    drop(tokio::spawn(closed.run_until_cancelled_owned(relay(request, socket)).boxed()))
+                }
                 Err(error) => {
                     tracing::warn!("connecting a tunnel to the kubelet at {kubelet}: {error}");
                     *response.status_mut() = StatusCode::BAD_GATEWAY;

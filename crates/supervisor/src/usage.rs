@@ -7,9 +7,8 @@ use anyhow::{Context, Result};
 use apiserver::server::ApiServer;
 use apiserver::usage::{Config, Error, INTERVAL};
 use etcd::disk::RealDisk;
-use machine::problems::{Problem, Problems};
-use machine::settings::history_options;
-use machine::{Directory, Settings};
+use settings::problems::{Problem, Problems};
+use settings::{Directory, Settings, history_options};
 use tasks::{Finished, Tasks};
 
 const SUBJECT: &str = "usage";

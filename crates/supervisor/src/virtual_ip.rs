@@ -1,10 +1,10 @@
 //! Holds the virtual IP while this server leads, and decides how long it stays after that.
 
 use client::Client;
-use components::world::World;
-use machine::data_dir::restart_notice::RestartNotice;
-use machine::problems::{Problem, Problems};
-use machine::{Directory, Settings};
+use process::world::World;
+use settings::data_dir::restart_notice::RestartNotice;
+use settings::problems::{Problem, Problems};
+use settings::{Directory, Settings};
 use tasks::Tasks;
 use tokio::sync::watch;
 

@@ -5,11 +5,11 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use client::Client;
-use components::world::World;
 use kubelet::local_path::{self, LocalPath, Locations};
-use machine::problems::{Problem, Problems};
-use machine::settings::options::Feature;
-use machine::{Directory, Settings};
+use process::world::World;
+use settings::options::Feature;
+use settings::problems::{Problem, Problems};
+use settings::{Directory, Settings};
 use tasks::Tasks;
 
 /// Starts the provisioner of the default class on this node.
@@ -48,11 +48,11 @@ pub fn provision(directory: &Directory, settings: &Settings, client: Client, wor
 pub fn stream_program(directory: &Directory) -> kubelet::VolumeStreamProgram {
     let root = directory.root.clone();
     let command = move || {
-        let mut command = std::process::Command::new(components::environment::own_program());
+        let mut command = std::process::Command::new(process::environment::own_program());
         command.args(["backup", "agent", "--data-dir"]).arg(&root);
         command
     };
-    kubelet::VolumeStreamProgram { protocol: membership::backups::PROTOCOL, command: Box::new(command) }
+    kubelet::VolumeStreamProgram { protocol: cluster_backup::PROTOCOL, command: Box::new(command) }
 }
 
 /// Creates the directory of `--default-local-storage-path`, and returns any problem with it.

@@ -17,8 +17,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use ::process::environment::own_program;
 use anyhow::{Context, Result, bail, ensure};
-use components::environment::own_program;
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use test_machine::{Entrance, user_namespace};
@@ -207,7 +207,7 @@ impl Cluster {
     /// Adds its context to a kubeconfig, by default the one that kubectl uses, and selects it. Returns that file.
     pub fn export_kubeconfig(&self, file: Option<&Path>) -> Result<PathBuf> {
         let file = std::path::absolute(file.map_or_else(contexts::default_file, Path::to_owned))?;
-        let own = machine::admin_kubeconfig::parse(self.kubeconfig()?.as_bytes())?;
+        let own = kubeconfig::parse(self.kubeconfig()?.as_bytes())?;
         let _home = self.home.lock()?;
         // First, so that no entry is ever unknown to the deletion.
         let record = self.change_locked_record(|record| record.kubeconfigs.extend([file.clone()]))?;
@@ -216,7 +216,7 @@ impl Cluster {
 
     /// The port may change at a start, and the keys at a reset.
     pub(crate) fn renew_kubeconfigs(&self) -> Result<()> {
-        let own = machine::admin_kubeconfig::read(&self.kubeconfig_file())?;
+        let own = kubeconfig::read(&self.kubeconfig_file())?;
         let _home = self.home.lock()?;
         let record = ClusterRecord::read(&self.directory)?;
         for file in &record.kubeconfigs {

@@ -9,6 +9,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
+use kubeconfig::{current_context, entries, find};
 use nix::unistd::{AccessFlags, access};
 use tree::{Value, json};
 
@@ -46,26 +47,14 @@ fn listed_files() -> Vec<PathBuf> {
 fn merged_with(file: &Path) -> Vec<(PathBuf, Value)> {
     let files = listed_files();
     let others = files.iter().filter(|other| *other != file && files.iter().any(|it| it == file));
-    others.filter_map(|it| Some((it.clone(), machine::admin_kubeconfig::read(it).ok()?))).collect()
+    others.filter_map(|it| Some((it.clone(), kubeconfig::read(it).ok()?))).collect()
 }
 
 /// The file that kubectl would add an entry to.
 pub fn default_file() -> PathBuf {
     let files = listed_files();
     let file = files.iter().find(|path| path.exists()).or(files.last());
-    file.cloned().unwrap_or_else(|| kubectl::in_kube_directory("config"))
-}
-
-fn entries<'a>(document: &'a Value, section: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
-    document[section].as_array().into_iter().flatten()
-}
-
-fn find<'a>(document: &'a Value, section: &str, name: &str) -> Option<&'a Value> {
-    entries(document, section).find(|entry| entry["name"] == *name)
-}
-
-fn current_context(document: &Value) -> &str {
-    document["current-context"].as_str().unwrap_or_default()
+    file.cloned().unwrap_or_else(|| kubeconfig::in_kube_directory("config"))
 }
 
 /// The ID of the test cluster that has written the entries with this name.
@@ -135,7 +124,7 @@ pub fn check_file(file: &Path, context: &str) -> Result<()> {
     );
     let mut documents = merged_with(&file);
     if file.exists() {
-        documents.push((file.clone(), machine::admin_kubeconfig::read(&file)?));
+        documents.push((file.clone(), kubeconfig::read(&file)?));
     }
     documents.iter().try_for_each(|(file, document)| {
         check_free(document, context).with_context(|| file.display().to_string())
@@ -177,7 +166,7 @@ pub fn remove_from(file: &Path, record: &ClusterRecord) -> Result<()> {
 
 fn edit(file: &Path, change: impl FnOnce(&mut Value) -> Result<()>) -> Result<()> {
     let copy =
-        machine::kubeconfigs::edit(file, change).with_context(|| format!("changing {}", file.display()))?;
+        kubeconfig::file::edit(file, change).with_context(|| format!("changing {}", file.display()))?;
     if let Some(copy) = copy {
         eprintln!("{} has the earlier text of {}, with its comments", copy.display(), file.display());
     }

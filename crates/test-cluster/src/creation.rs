@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, bail, ensure};
 use machine::ip::routing;
 use machine::preflight::{self, PackageManager};
-use machine::settings::options::ContainerRuntime;
+use settings::options::ContainerRuntime;
 use test_machine::user_namespace;
 
 use crate::cluster::OWNER_LOCK;

@@ -12,8 +12,8 @@ use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use ::process::world::World;
 use anyhow::{Context, Result, anyhow};
-use components::world::World;
 use nix::unistd::{User, geteuid};
 
 use crate::sudo::UsersPlace;

@@ -7,8 +7,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::{Context, Result};
 use ipnet::IpNet;
-use machine::ip::ranges::{self, Cidrs, Range};
 use serde::{Deserialize, Serialize};
+use settings::ip::ranges::{self, Cidrs, Range};
 use test_machine::Interface;
 
 use crate::spec::{ClusterSpec, IpFamily};

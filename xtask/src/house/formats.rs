@@ -12,7 +12,7 @@ use crate::run::root;
 const LATER_VERSIONS: [(&str, u64); 7] = [
     ("crates/addons/src/manifests/record.rs", 2),
     ("crates/etcd/tests/it/golden_files.rs", 2),
-    ("crates/machine/src/settings/stored.rs", 3),
+    ("crates/settings/src/stored.rs", 3),
     ("crates/runtime/src/monitor/protocol.rs", 2),
     // These are other projects' numbers.
     ("crates/apiserver/src/storage/splice.rs", 6),

@@ -264,8 +264,8 @@ mod tests {
     use super::*;
 
     fn config() -> Config {
-        let directory = machine::Directory::new(std::path::Path::new("/d")).unwrap();
-        Config::of(&directory, &machine::settings::example()).unwrap()
+        let directory = settings::Directory::new(std::path::Path::new("/d")).unwrap();
+        Config::of(&directory, &settings::example()).unwrap()
     }
 
     #[test]

@@ -32,16 +32,17 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use client::{Client, Event, Informer, Key, ListParams, PartialObject, WorkQueue, key_of};
-use components::world::World;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use machine::{Directory, Settings};
+use process::world::World;
+use settings::{Directory, Settings};
 use tasks::Tasks;
 use tokio::sync::oneshot;
 use tracing::Instrument as _;
 
 use reconcile::Reconciler;
+
 pub use status::problems;
 
 /// The image that k3s uses. Only its `helm` program is run, not its entry script.

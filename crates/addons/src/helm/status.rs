@@ -2,8 +2,8 @@
 
 use api::meta::v1::Time;
 use client::{Client, ListParams};
-use machine::problems::Problem;
 use serde::{Deserialize, Serialize};
+use settings::problems::Problem;
 use tree::{Value, json};
 
 use super::found;

@@ -130,7 +130,7 @@ pub fn read_bytes(path: &Path) -> std::io::Result<(Vec<u8>, SystemTime)> {
 }
 
 pub fn parse_bytes(path: &Path, bytes: &[u8], modified: impl Hash) -> Entry {
-    let text = match components::text::decode(bytes) {
+    let text = match process::text::decode(bytes) {
         Ok(text) if text.trim().is_empty() => return Entry::Empty,
         Ok(text) => text,
         Err(error) => {

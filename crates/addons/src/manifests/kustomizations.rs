@@ -22,7 +22,7 @@ pub fn has_file_name(path: &Path) -> bool {
 /// takes over a manifest from another gets the output of the build.
 pub fn is_kustomization(path: &Path) -> bool {
     let has_plain_objects = || {
-        let text = components::text::decode(&folder::read_bytes(path).ok()?.0).ok()?;
+        let text = process::text::decode(&folder::read_bytes(path).ok()?.0).ok()?;
         Some(parse::objects(&text, false).ok()?.first()?.group != "kustomize.config.k8s.io")
     };
     has_file_name(path) && path.symlink_metadata().is_ok() && has_plain_objects() != Some(true)
@@ -31,7 +31,7 @@ pub fn is_kustomization(path: &Path) -> bool {
 /// A Component is only a part of the kustomizations that name it, also if none does.
 fn is_component(file: &Path) -> bool {
     let kind = || {
-        let text = components::text::decode(&folder::read_bytes(file).ok()?.0).ok()?;
+        let text = process::text::decode(&folder::read_bytes(file).ok()?.0).ok()?;
         Some(yaml::parse_file(&text, 0).ok()?["kind"] == "Component")
     };
     kind() == Some(true)

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use machine::problems::Problem;
+use settings::problems::Problem;
 
 use super::MAX_RETRY;
 use super::folder::{self, Entries, Entry};

@@ -28,16 +28,17 @@ use std::time::Duration;
 
 use apimachinery::clock::Backoff;
 use client::Client;
-use machine::problems::{Problem, Problems};
+use settings::problems::{Problem, Problems};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use applier::Applier;
-pub(crate) use deletion::deletion_may_lose_data;
 use folder::Entry;
 use local_folder::{LocalFolder, Scan};
 use report::{Report, Reporter};
+
+pub(crate) use deletion::deletion_may_lose_data;
 
 const MAX_RETRY: Duration = Duration::from_secs(30);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(250), MAX_RETRY);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use machine::problems::{Problem, Problems};
+use settings::problems::{Problem, Problems};
 
 use super::folder::{Entries, Entry};
 use super::plan::{Item, Obstacle};

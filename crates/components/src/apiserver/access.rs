@@ -14,10 +14,10 @@ use apiserver::authorization::{AuthorizerEntry, Mode};
 use apiserver::connection::EgressRoute;
 use apiserver::connection::egress::Egress;
 use apiserver::remote::Endpoint;
+use process::text::read;
+use settings::flag_values::duration;
 
-use crate::flags::duration;
 use crate::flags::warnings::warn;
-use crate::text::read;
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct AccessFlags {

@@ -8,8 +8,7 @@ use apiserver::admission::configuration::Configuration;
 use apiserver::admission::{Chain, is_on, names};
 use clap::Args;
 use clap::builder::PossibleValuesParser;
-
-use crate::text::read;
+use process::text::read;
 
 #[derive(Args, Debug)]
 pub struct AdmissionFlags {

@@ -9,11 +9,11 @@ use apiserver::audit::{AuditLog, Auditor, Batches, Mode, Policy, Rotation, Sink,
 use apiserver::connection::EgressRoute;
 use apiserver::remote::Endpoint;
 use clap::Args;
+use process::text::read;
+use settings::flag_values::duration;
 use tasks::{Finished, Tasks};
 
-use crate::flags::duration;
 use crate::flags::warnings::warn;
-use crate::text::read;
 
 const VERSION: &str = "audit.k8s.io/v1";
 
@@ -150,7 +150,7 @@ impl AuditFlags {
             let size = room("log", self.audit_log_mode, self.audit_log_batch_buffer_size)?;
             let (sink, entries) = Sink::new("log", self.audit_log_mode, size);
             let write = move || {
-                log.run(entries, &*crate::world::World::real().clock);
+                log.run(entries, &*process::world::World::real().clock);
                 Finished
             };
             tasks.thread("audit-log", write).context("starting the audit log's thread")?;

@@ -13,6 +13,8 @@ use apiserver::server::tls::HandshakeOptions;
 use apiserver::server::{ApiServer, Config};
 use etcd::Store;
 use pki::identity::Identity;
+use process::text::read;
+use process::world::World;
 use rustls::server::ResolvesServerCert;
 use tasks::Tasks;
 
@@ -22,8 +24,6 @@ use crate::component_args::{Component, Preset, last_value, require_absolute};
 use crate::flags::parsed::WithParsedFlags;
 use crate::flags::warnings::warn;
 use crate::reload::{FileReloader, follow};
-use crate::text::read;
-use crate::world::World;
 
 pub const COMPONENT: Component = Component {
     name: "kube-apiserver",
@@ -150,7 +150,7 @@ impl Arguments {
         flags.common.absent.warn_of_ignored();
         flags.other.warn_of_ignored();
         flags.tls.sni_files().try_for_each(|file| require_absolute("tls-sni-cert-key", file))?;
-        if last_value(arguments, "audit-log-path") == Some("-") && crate::environment::is_detached() {
+        if last_value(arguments, "audit-log-path") == Some("-") && process::environment::is_detached() {
             warn("--audit-log-path=- loses the events: with --detach there is no standard output");
         }
         // The tokens of running pods stay valid when the user sets another issuer.

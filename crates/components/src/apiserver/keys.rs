@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, bail};
 use apiserver::authentication::signer::{self, Signer};
 use clap::Args;
+use process::text::read;
+use process::world::World;
 use tasks::Tasks;
 
 use crate::api_server::TokenKeys;
-use crate::text::read;
-use crate::world::World;
 
 #[derive(Args)]
 pub struct KeyFlags {

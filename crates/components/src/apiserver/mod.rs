@@ -30,16 +30,16 @@ use clap::builder::NonEmptyStringValueParser;
 use futures::future::BoxFuture;
 use pki::identity::{CaBundle, Identity};
 use pki::issue::{CertKeyPair, Subject};
+use process::text::read;
+use process::world::World;
+use settings::etcd_flags::EtcdFlags;
+use settings::flag_values::{duration, positive_duration};
 use tasks::Tasks;
 
-use crate::flags::etcd::EtcdFlags;
 use crate::flags::parsed::{ParsedFlags, WithParsedFlags};
 use crate::flags::request_header::RequestHeaderFlags;
-use crate::flags::{duration, positive_duration};
 use crate::program::{CommonFlags, execute};
 use crate::reload::{FileReloader, follow, follow_with_retry};
-use crate::text::read;
-use crate::world::World;
 use crate::{api_server, datastore};
 use access::AccessFlags;
 use admission::AdmissionFlags;
@@ -295,7 +295,7 @@ pub fn run(
     companion: Option<Box<dyn Companion>>,
 ) -> Result<ExitCode> {
     execute(&flags.common.clone(), |world, tasks| async move {
-        crate::executor::start_urgent_runtime(&tasks)?;
+        process::executor::start_urgent_runtime(&tasks)?;
         flags.other.warn_of_ignored();
         let shown = ClientCredentials::read(&flags)?;
         let advertised = advertise_address(&flags).await?;
@@ -306,7 +306,7 @@ pub fn run(
         let [certificate, key] = flags.tls.files();
         let pair = CertKeyPair { certificate: read(&certificate)?, key: read(&key)? };
         let identity = Identity::new(&pair).with_context(|| certificate.display().to_string())?;
-        let opened = match flags.etcd.mirror() {
+        let opened = match crate::datastore::mirror_config(&flags.etcd) {
             Some(config) => datastore::connect(config).await?,
             None => datastore::open(&flags.data_dir, &world)?,
         };
@@ -741,7 +741,7 @@ mod tests {
             Program::try_parse_from(["x"].into_iter().chain(KUBEADM.split_whitespace())).unwrap().flags;
         assert_eq!(flags.authentication.access.authorizers(&Default::default()).unwrap().len(), 2);
         assert_eq!(flags.authentication.proxies.requestheader_username_headers, ["X-Remote-User"]);
-        let etcd = flags.etcd.mirror().unwrap();
+        let etcd = crate::datastore::mirror_config(&flags.etcd).unwrap();
         assert_eq!(etcd.client.endpoints, ["https://127.0.0.1:2379"]);
         assert_eq!((&*etcd.prefix, &*etcd.remote_prefix), ("/registry", "/registry"));
         assert!(etcd.client.tls.ca.is_some() && etcd.client.tls.key.is_some());

@@ -10,9 +10,9 @@ use apiserver::connection::Address;
 use apiserver::server::ApiServer;
 use clap::Args;
 use pki::identity::CaBundle;
+use process::text::read;
 
 use crate::reload::FileReloader;
-use crate::text::read;
 
 #[derive(Args)]
 pub struct PeerFlags {

@@ -9,12 +9,12 @@ use jiff::Timestamp;
 use pki::file::write_file;
 use pki::identity::Identity;
 use pki::issue::{CA_DAYS, CertKeyPair, CertificateAuthority, Subject};
+use process::text::read;
 use rustls::pki_types::ServerName;
 use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
 use crate::flags::tls_names::HandshakeFlags;
-use crate::text::read;
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct TlsFlags {

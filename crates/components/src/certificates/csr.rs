@@ -18,12 +18,12 @@ use jiff::{SignedDuration, Timestamp};
 use pki::file::write_file;
 use pki::issue::{BACKDATE_SECONDS, CertKeyPair, new_key};
 use pki::plan::{CertificateInfo, parse_certificate};
+use process::world::World;
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, SanType};
 use tasks::Tasks;
 use tokio_util::sync::CancellationToken;
 
 use super::metrics::RenewalMetrics;
-use crate::world::World;
 
 /// The signer of kubelet serving certificates.
 const SERVING: &str = "kubernetes.io/kubelet-serving";

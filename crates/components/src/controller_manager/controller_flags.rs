@@ -6,10 +6,10 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::Args;
 use controllers::{AutoscalerConfig, Config, EndpointsConfig};
+use settings::flag_values::{duration, positive_duration};
 
 use super::tuning::at_least_one;
 use crate::flags::emulation::EmulationFlags;
-use crate::flags::{duration, positive_duration};
 
 #[derive(Args, Clone, Debug)]
 pub struct Autoscaler {

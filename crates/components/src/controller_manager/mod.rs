@@ -17,13 +17,13 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use component_base::endpoints;
 use controllers::Controllers;
+use process::text::read;
+use settings::flag_values::{duration, positive_duration};
 
 use crate::flags::unsupported::{ControllerManagerTable, UnsupportedFlags};
-use crate::flags::{duration, positive_duration};
 use crate::master::MasterFlag;
 use crate::program::{CommonFlags, LeaderElectionFlags, authority, execute, measured};
 use crate::serving::ServingFlags;
-use crate::text::read;
 use service_accounts::ServiceAccounts;
 use signing::SigningFlags;
 use tuning::TuningFlags;

@@ -10,12 +10,12 @@ use api::core::v1::ServiceAccount;
 use api::meta::v1::ObjectMeta;
 use bytes::Bytes;
 use client::{Access, Body, Client, HttpTransport, Transport, TransportError};
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Request, Response, StatusCode, header};
+use process::world::World;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
-
-use crate::world::World;
 
 const NAMESPACE: &str = "kube-system";
 /// The requested token lifetime, as upstream.
@@ -48,12 +48,15 @@ impl ServiceAccounts {
         let token = Arc::new(token);
         let first = token.clone();
         #[expect(clippy::disallowed_methods, reason = "one request, on which nothing depends")]
-        tokio::spawn(async move {
-            // The client's first request retries, and reports the error.
-            if let Err(error) = first.bearer().await {
-                tracing::debug!(account = first.account, "{error}");
+        tokio::spawn(
+            async move {
+                // The client's first request retries, and reports the error.
+                if let Err(error) = first.bearer().await {
+                    tracing::debug!(account = first.account, "{error}");
+                }
             }
-        });
+            .boxed(),
+        );
         Client::new(Arc::new(WithToken { plain: self.plain.clone(), token }), agent)
     }
 

@@ -8,10 +8,10 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use controllers::{AuthorityFiles, Config, Signers};
 use kinds::jwt::SigningKey;
+use process::text::read;
+use settings::flag_values::{duration, positive_duration};
 
 use crate::certificates::authority_files;
-use crate::flags::{duration, positive_duration};
-use crate::text::read;
 
 #[derive(Args, Clone, Debug)]
 pub struct SigningFlags {

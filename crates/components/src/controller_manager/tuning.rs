@@ -5,8 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::Args;
 use controllers::{Concurrency, Config};
-
-use crate::flags::duration;
+use settings::flag_values::duration;
 
 /// Worker counts and resync periods.
 #[derive(Args, Clone, Debug)]

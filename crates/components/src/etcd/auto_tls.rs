@@ -7,11 +7,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use pki::issue::Subject;
 use pki::store::Store;
+use process::world::World;
 use tokio_util::sync::CancellationToken;
 
 use super::options::split;
 use super::sources::EtcdSettings;
-use crate::world::World;
 
 const YEAR: i64 = 365 * 86_400;
 /// How often the certificates are checked for renewal.

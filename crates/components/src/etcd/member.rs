@@ -7,6 +7,7 @@ use etcd::disk::Disk;
 use etcd::raft::{ClientTls, Replica, Start, Wire, introduce};
 use etcd::server::Tls;
 use etcd::{OpenError, QUARANTINE_DIR};
+use process::world::World;
 use tasks::Tasks;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -17,7 +18,6 @@ use super::sources::EtcdSettings;
 use super::tls;
 use crate::datastore::new_id;
 use crate::reload::FileReloader;
-use crate::world::World;
 
 pub struct Peers {
     listeners: Vec<(TcpListener, Option<Tls>)>,
@@ -125,9 +125,9 @@ impl Peers {
         };
         let mut wire = Wire::new(store.clone(), replica.mailbox(), self.client);
         if !self.skip_san_verification {
-            wire = wire.with_san_verification(crate::world::for_etcd().spawn_blocking);
+            wire = wire.with_san_verification(crate::datastore::etcd_world().spawn_blocking);
         }
-        crate::executor::start_urgent_runtime(tasks)?;
+        process::executor::start_urgent_runtime(tasks)?;
         let (shutdown, tasks) = (tasks.shutdown(), tasks.urgent());
         // It ends with the member's thread.
         tasks.job("peer-messages", wire.clone().send(outgoing, shutdown.clone()));

@@ -20,11 +20,11 @@ use clap::Args;
 use client::Backoff;
 use etcd::disk::{RealDisk, TimedDisk};
 use etcd::server::{CLUSTER_VERSION, Server, Tokens, VERSION};
+use process::logging;
 use tasks::{Finished, Tasks};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::logging;
 use crate::reload::follow;
 use options::{ListenAddress, Options};
 use repair::Damage;
@@ -43,7 +43,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     let given = match sources::read(&flags.flags, std::env::vars())? {
         Invocation::Run(given) => given,
         Invocation::File(path) => {
-            let text = crate::text::read(path.as_ref())?;
+            let text = process::text::read(path.as_ref())?;
             sources::file(&text).with_context(|| format!("reading {path}"))?
         }
         Invocation::Version => {
@@ -59,7 +59,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     if given.switch("unsafe-no-fsync") {
         linux::disk::skip_syncs();
     }
-    crate::executor::run(|tasks| serve(&given, tasks)).map(|()| ExitCode::SUCCESS)
+    process::executor::run(|tasks| serve(&given, tasks)).map(|()| ExitCode::SUCCESS)
 }
 
 async fn serve(given: &EtcdSettings, tasks: Tasks) -> Result<()> {
@@ -135,7 +135,7 @@ async fn run_member(given: &EtcdSettings, tasks: &Tasks) -> Result<()> {
     };
     talking.thread("store", write).context("starting the store's thread")?;
 
-    let server = Server::new(store.clone(), options.server, tokens, crate::world::for_etcd());
+    let server = Server::new(store.clone(), options.server, tokens, crate::datastore::etcd_world());
     let published = CancellationToken::new();
     let serving: Vec<_> = listeners
         .into_iter()

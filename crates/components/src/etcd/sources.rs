@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use go_compat::flags::read_flag;
 use go_compat::parse_bool;
+use settings::flag_values::duration;
 use tree::Value;
 
 use super::flags::{Effect, FLAGS, Flag, Kind, find};
-use crate::flags::duration;
 
 /// The settings that were set, by flag name.
 #[derive(Debug, Default)]

@@ -143,7 +143,7 @@ impl Files {
             self.client.clone().unwrap_or_else(|| (self.certificate.clone(), self.key.clone()));
         let paths: Vec<PathBuf> = [certificate, key].into_iter().chain(self.authorities.clone()).collect();
         let (agreement, blind) = (self.agreement.clone(), self.made.is_some());
-        let texts = paths.iter().map(|path| crate::text::read(path)).collect::<Result<Vec<String>>>()?;
+        let texts = paths.iter().map(|path| process::text::read(path)).collect::<Result<Vec<String>>>()?;
         let current = Arc::new(ArcSwap::new(client(&texts, blind, &agreement)?));
         let next = Arc::clone(&current);
         let watched = FileReloader::new(paths, move |texts| {

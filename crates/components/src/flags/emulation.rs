@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use api::feature_gates::Gates;
 use apimachinery::version::Release;
 use clap::Args;
+use settings::flag_values::{parse_emulated_version, parse_release};
 
 use super::feature_gates::FeatureGateFlags;
 
@@ -16,20 +17,6 @@ pub struct EmulationFlags {
     min_compatibility_version: Option<Release>,
     #[command(flatten)]
     features: FeatureGateFlags,
-}
-
-/// A version may be given with its component, and `kube` is the only one.
-fn without_component(text: &str) -> &str {
-    text.trim().strip_prefix("kube=").unwrap_or(text).trim()
-}
-
-fn parse_release(text: &str) -> Result<Release, &'static str> {
-    Release::parse(without_component(text)).ok_or("expected a version such as 1.36")
-}
-
-/// Parses `1.36`, `v1.36` or `kube=1.36`.
-pub fn parse_emulated_version(text: &str) -> Result<Release, String> {
-    Release::parse_supported(without_component(text))
 }
 
 impl EmulationFlags {

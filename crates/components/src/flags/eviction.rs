@@ -1,40 +1,8 @@
-//! The eviction flags of the kubelet, `up` and `join`. Each replaces the same setting from a configuration
-//! file or an earlier start.
-
-use std::time::Duration;
+//! Applies the eviction flags to the kubelet's configuration.
 
 use anyhow::{Context, Error, Result};
-use clap::Args;
 use kubelet::config::{Eviction, SignalValues};
-use serde::{Deserialize, Serialize};
-
-use super::duration;
-
-#[derive(Args, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct EvictionFlags {
-    /// Evict pods immediately below these thresholds; 0% disables one. Omitted signals keep their threshold
-    /// under `up` and `join`, and have none under `kubelet` [default: memory by the machine's size, and on
-    /// each disk 500Mi or 10% of the space and 10000 or 5% of the inodes, whichever is less; `kubelet`
-    /// has memory.available<100Mi, nodefs.available<10%, imagefs.available<15% and 5% of the inodes]
-    #[arg(long, value_name = "THRESHOLDS")]
-    eviction_hard: Option<String>,
-    /// Evict pods after a grace period below these thresholds: memory.available<500Mi
-    #[arg(long, value_name = "THRESHOLDS")]
-    eviction_soft: Option<String>,
-    /// The grace period of each soft threshold: memory.available=1m30s
-    #[arg(long, value_name = "SIGNAL=TIME")]
-    eviction_soft_grace_period: Option<String>,
-    /// The maximum termination grace period of a pod that is evicted for a soft threshold
-    #[arg(long, value_name = "SECONDS", allow_negative_numbers = true)]
-    eviction_max_pod_grace_period: Option<i32>,
-    /// How much to reclaim beyond a threshold before eviction stops: nodefs.available=1Gi
-    #[arg(long, value_name = "SIGNAL=AMOUNT")]
-    eviction_minimum_reclaim: Option<String>,
-    /// How long a pressure condition stays after its cause has gone [default: 5m]
-    #[arg(long, value_name = "TIME", value_parser = duration)]
-    eviction_pressure_transition_period: Option<Duration>,
-}
+use settings::eviction_flags::EvictionFlags;
 
 /// Parses a list such as `a<1,b<2`, where `between` is `<`.
 fn statements(text: &str, between: char) -> Result<SignalValues> {
@@ -47,57 +15,37 @@ fn statements(text: &str, between: char) -> Result<SignalValues> {
     Ok(out)
 }
 
-impl EvictionFlags {
-    /// These flags, with the unset ones taken from `kept`.
-    pub fn or(self, kept: EvictionFlags) -> EvictionFlags {
-        EvictionFlags {
-            eviction_hard: self.eviction_hard.or(kept.eviction_hard),
-            eviction_soft: self.eviction_soft.or(kept.eviction_soft),
-            eviction_soft_grace_period: self.eviction_soft_grace_period.or(kept.eviction_soft_grace_period),
-            eviction_max_pod_grace_period: self
-                .eviction_max_pod_grace_period
-                .or(kept.eviction_max_pod_grace_period),
-            eviction_minimum_reclaim: self.eviction_minimum_reclaim.or(kept.eviction_minimum_reclaim),
-            eviction_pressure_transition_period: self
-                .eviction_pressure_transition_period
-                .or(kept.eviction_pressure_transition_period),
-        }
+/// As in upstream's kubelet, `--eviction-hard` removes the hard thresholds that it omits.
+pub fn apply(flags: &EvictionFlags, eviction: &mut Eviction) -> Result<()> {
+    if flags.eviction_hard.is_some() {
+        eviction.hard.clear();
     }
+    merge_into(flags, eviction)
+}
 
-    pub fn is_empty(&self) -> bool {
-        *self == EvictionFlags::default()
+/// Like [`apply`], but keeps the hard thresholds that are omitted.
+pub fn merge_into(flags: &EvictionFlags, eviction: &mut Eviction) -> Result<()> {
+    if let Some(text) = &flags.eviction_hard {
+        eviction.merge_hard(&statements(text, '<')?).map_err(Error::msg)?;
     }
-
-    /// As in upstream's kubelet, `--eviction-hard` removes the hard thresholds that it omits.
-    pub fn apply(&self, eviction: &mut Eviction) -> Result<()> {
-        if self.eviction_hard.is_some() {
-            eviction.hard.clear();
-        }
-        self.merge_into(eviction)
+    if let Some(text) = &flags.eviction_soft {
+        eviction.set_soft(&statements(text, '<')?).map_err(Error::msg)?;
     }
-
-    /// Like [`Self::apply`], but keeps the hard thresholds that are omitted.
-    pub fn merge_into(&self, eviction: &mut Eviction) -> Result<()> {
-        if let Some(text) = &self.eviction_hard {
-            eviction.merge_hard(&statements(text, '<')?).map_err(Error::msg)?;
-        }
-        if let Some(text) = &self.eviction_soft {
-            eviction.set_soft(&statements(text, '<')?).map_err(Error::msg)?;
-        }
-        if let Some(text) = &self.eviction_soft_grace_period {
-            eviction.set_soft_grace(&statements(text, '=')?).map_err(Error::msg)?;
-        }
-        if let Some(text) = &self.eviction_minimum_reclaim {
-            eviction.set_minimum_reclaim(&statements(text, '=')?).map_err(Error::msg)?;
-        }
-        eviction.max_pod_grace = self.eviction_max_pod_grace_period.map_or(eviction.max_pod_grace, i64::from);
-        eviction.transition = self.eviction_pressure_transition_period.unwrap_or(eviction.transition);
-        eviction.check().map_err(Error::msg)
+    if let Some(text) = &flags.eviction_soft_grace_period {
+        eviction.set_soft_grace(&statements(text, '=')?).map_err(Error::msg)?;
     }
+    if let Some(text) = &flags.eviction_minimum_reclaim {
+        eviction.set_minimum_reclaim(&statements(text, '=')?).map_err(Error::msg)?;
+    }
+    eviction.max_pod_grace = flags.eviction_max_pod_grace_period.map_or(eviction.max_pod_grace, i64::from);
+    eviction.transition = flags.eviction_pressure_transition_period.unwrap_or(eviction.transition);
+    eviction.check().map_err(Error::msg)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use clap::Parser;
     use kubelet::config::{Signal, Threshold};
 
@@ -112,7 +60,7 @@ mod tests {
     fn parse(line: &str) -> Result<Eviction> {
         let mut eviction = Eviction::default();
         let words = std::iter::once("kubelet").chain(line.split_whitespace());
-        Line::try_parse_from(words).expect("flags").flags.apply(&mut eviction).map(|()| eviction)
+        apply(&Line::try_parse_from(words).expect("flags").flags, &mut eviction).map(|()| eviction)
     }
 
     #[test]

@@ -3,12 +3,12 @@
 use std::path::Path;
 
 use anyhow::{Result, bail};
+use process::logging::Format;
 use serde::Deserialize;
 use tree::Value;
 
 use super::component_config::is_set;
 use super::warnings::warn;
-use crate::logging::Format;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]

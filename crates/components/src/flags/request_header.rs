@@ -6,8 +6,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use apiserver::authentication::request_header::{Names, Verifier};
 use clap::Args;
-
-use crate::text::read;
+use process::text::read;
 
 #[derive(Args, Clone, Debug)]
 pub struct RequestHeaderFlags {

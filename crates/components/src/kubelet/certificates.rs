@@ -14,10 +14,10 @@ use pki::file::write_file;
 use pki::issue::Subject;
 use pki::plan::parse_certificate;
 use pki::store::Store;
+use process::world::World;
 use tokio_util::sync::CancellationToken;
 
 use crate::certificates::csr::{NodeCertificate, bytes};
-use crate::world::World;
 
 /// How often the serving certificate is checked for renewal.
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);

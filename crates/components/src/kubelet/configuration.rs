@@ -13,15 +13,16 @@ use kubelet::config::{
     Authorization, DEFAULT_IDS_PER_POD, GracefulShutdown, LogRotation, PriorityGroup, SwapBehavior,
     Verification,
 };
+use process::text::read;
 use serde::Deserialize;
+use settings::flag_values::duration;
 
 use super::resource_flags::set_rate;
 use super::unsupported_fields::{ACCEPTED_VALUES, IGNORED, UNSUPPORTED};
 use super::{node_flags, reservations};
 use crate::flags::component_config::decode_with;
 use crate::flags::logging_config::LoggingConfig;
-use crate::flags::{duration, feature_gates, tls_names};
-use crate::text::read;
+use crate::flags::{feature_gates, tls_names};
 
 /// The file's settings for the process, which are not part of [`Config`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -12,6 +12,7 @@ use apimachinery::clock::Backoff;
 use bytes::Bytes;
 use client::{Body, Client, HttpTransport, Transport, TransportError};
 use futures::future::BoxFuture;
+use process::world::World;
 use tasks::Tasks;
 use tokio::sync::watch;
 
@@ -19,7 +20,6 @@ use super::certificates;
 use crate::certificates::csr::{NodeCertificate, Purpose};
 use crate::certificates::metrics::RenewalMetrics;
 use crate::program::access;
-use crate::world::World;
 
 /// How long a request waits for the certificate before it fails. Most bootstraps end sooner, and then no
 /// informer has to back off.

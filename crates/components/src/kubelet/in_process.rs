@@ -9,11 +9,11 @@ use anyhow::{Context as _, Result, bail};
 use clap::ValueEnum;
 use kubelet::Config;
 use kubelet::config::ImageGc;
-use serde::{Deserialize, Serialize};
+use settings::eviction_flags::EvictionFlags;
+use settings::options::CgroupDriver;
 
 use super::{Flags, apply_flags, check_host, field_of_file, load_file};
 use crate::component_args::{Component, Preset, last_value, require_absolute, split};
-use crate::flags::eviction::EvictionFlags;
 use crate::flags::logging_config::LoggingConfig;
 use crate::flags::warnings::warn;
 
@@ -41,13 +41,6 @@ pub const COMPONENT: Component = Component {
         ),
     ],
 };
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
-#[serde(rename_all = "kebab-case")]
-pub enum CgroupDriver {
-    Cgroupfs,
-    Systemd,
-}
 
 /// What the settings of `up` decide for this component.
 #[derive(Clone, Debug, Default)]
@@ -90,7 +83,7 @@ pub fn config(options: &Options, mut config: Config) -> Result<Config> {
     if std::mem::take(&mut config.server_tls_bootstrap) {
         warn(format!("serverTLSBootstrap has no effect: {CERTIFICATES}"));
     }
-    options.eviction.merge_into(&mut config.eviction)?;
+    crate::flags::eviction::merge_into(&options.eviction, &mut config.eviction)?;
     // The default low threshold of `up` must not invalidate a high threshold that upstream accepts on its
     // own.
     let images = &mut config.image_gc;

@@ -3,10 +3,10 @@
 
 use client::Client;
 use kubelet::{Config, Kubelet};
+use process::world::World;
 use tasks::Tasks;
 
 use crate::certificates::metrics::RenewalMetrics;
-use crate::world::World;
 
 /// Builds a kubelet that has these metrics. `server` is the API server's URL.
 pub async fn build_kubelet(

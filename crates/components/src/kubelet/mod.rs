@@ -29,15 +29,15 @@ use clap::Args;
 use kinds::core::pod::TAINT_EFFECTS;
 use kubelet::Config;
 use kubelet::config::{Authorization, LogRotation};
+use process::text::read;
 use serde::de::DeserializeOwned;
+use settings::eviction_flags::EvictionFlags;
 
-use crate::flags::eviction::EvictionFlags;
 use crate::flags::feature_gates::FeatureGateFlags;
 use crate::flags::tls_names;
 use crate::flags::unsupported::{KubeletTable, UnsupportedFlags};
 use crate::oom_score;
 use crate::program::{CommonFlags, Kubeconfig, execute, node_name};
-use crate::text::read;
 use configuration::ProcessSettings;
 use credentials::Credentials;
 
@@ -81,7 +81,7 @@ pub struct Flags {
     #[arg(long, value_name = "URL")]
     container_runtime_endpoint: Option<String>,
     /// The timeout of requests to the container runtime, except for pulls and streams [default: 2m]
-    #[arg(long, value_name = "DURATION", value_parser = crate::flags::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = settings::flag_values::duration)]
     runtime_request_timeout: Option<Duration>,
     /// The node's name [default: the host name]
     #[arg(long, value_name = "NAME")]
@@ -172,7 +172,7 @@ pub struct Flags {
     #[arg(long, value_name = "PERCENT")]
     image_gc_low_threshold: Option<u32>,
     /// The minimum age of an unused image before it is removed [default: 2m]
-    #[arg(long, value_name = "DURATION", value_parser = crate::flags::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = settings::flag_values::duration)]
     minimum_image_ttl_duration: Option<Duration>,
     /// Resources that are reserved for the operating system: cpu=500m,memory=500Mi
     #[arg(long, value_name = "RESOURCE=AMOUNT", value_delimiter = ',')]
@@ -199,13 +199,13 @@ pub struct Flags {
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     oom_score_adj: Option<i32>,
     /// How often the node's status is computed [default: 10s]
-    #[arg(long, value_name = "DURATION", value_parser = crate::flags::positive_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = settings::flag_values::positive_duration)]
     node_status_update_frequency: Option<Duration>,
     /// The longest time between two syncs of a pod [default: 1m]
-    #[arg(long, value_name = "DURATION", value_parser = crate::flags::positive_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = settings::flag_values::positive_duration)]
     sync_frequency: Option<Duration>,
     /// How often the manifests of static pods are read [default: 20s]
-    #[arg(long, value_name = "DURATION", value_parser = crate::flags::positive_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = settings::flag_values::positive_duration)]
     file_check_frequency: Option<Duration>,
 }
 
@@ -300,7 +300,7 @@ fn apply_flags(
     process.rotate_certificates = flags.rotate_certificates.unwrap_or(process.rotate_certificates);
     process.protect_kernel_defaults =
         flags.protect_kernel_defaults.unwrap_or(process.protect_kernel_defaults);
-    flags.eviction.apply(&mut config.eviction)?;
+    crate::flags::eviction::apply(&flags.eviction, &mut config.eviction)?;
     let set = |field: &mut PathBuf, given: Option<PathBuf>| {
         if let Some(given) = given {
             *field = given;

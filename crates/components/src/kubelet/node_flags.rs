@@ -18,7 +18,7 @@ pub struct NodeFlags {
     #[arg(long, value_name = "NAME:VALUE", value_delimiter = ',')]
     manifest_url_header: Option<Vec<String>>,
     /// How often --manifest-url is read [default: 20s]
-    #[arg(long, value_name = "DURATION", value_parser = crate::flags::positive_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = settings::flag_values::positive_duration)]
     http_check_frequency: Option<Duration>,
     /// Request and renew the serving certificate through CertificateSigningRequests [default: false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]

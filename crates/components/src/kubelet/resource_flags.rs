@@ -33,7 +33,7 @@ pub struct ResourceFlags {
     #[arg(long, value_name = "N")]
     registry_burst: Option<u32>,
     /// The period over which CPU limits are enforced, from 1ms to 1s [default: 100ms]
-    #[arg(long, value_name = "DURATION", value_parser = crate::flags::positive_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = settings::flag_values::positive_duration)]
     cpu_cfs_quota_period: Option<Duration>,
     /// With static, containers of Guaranteed pods that request whole CPUs get them to themselves [default:
     /// none]
@@ -43,7 +43,7 @@ pub struct ResourceFlags {
     #[arg(long, value_name = "NAME=BOOL", value_delimiter = ',')]
     cpu_manager_policy_options: Option<Vec<String>>,
     /// How often the cpusets of running containers are checked [default: 10s]
-    #[arg(long, value_name = "DURATION", value_parser = crate::flags::positive_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = settings::flag_values::positive_duration)]
     cpu_manager_reconcile_period: Option<Duration>,
     /// The CPUs for the system, such as 0-1; replaces cpu in --system-reserved and --kube-reserved
     #[arg(long, value_name = "CPUS")]

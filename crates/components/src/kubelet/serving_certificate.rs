@@ -10,13 +10,13 @@ use api::core::v1::Node;
 use client::{Client, Informer, ListParams};
 use kubelet::Config;
 use pki::issue::CertKeyPair;
+use process::text::read;
+use process::world::World;
 use tasks::Tasks;
 use tokio::sync::watch;
 
 use crate::certificates::csr::{NodeCertificate, Purpose};
 use crate::certificates::metrics::RenewalMetrics;
-use crate::text::read;
-use crate::world::World;
 
 /// Points `config` at the requested certificate, and keeps that current in the background. A configured
 /// certificate is the first one, as upstream.

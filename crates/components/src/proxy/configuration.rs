@@ -5,16 +5,17 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use api::feature_gates::Gates;
+use process::text::read;
 use proxy::{Conntrack, Mode};
 use serde::Deserialize;
+use settings::flag_values::duration;
 use tree::Value;
 
 use super::modes::{IpvsSection, ModeFlags, RulesSection, parse_mode};
 use crate::flags::component_config::{ClientConnection, decode, is_set};
+use crate::flags::feature_gates;
 use crate::flags::logging_config::LoggingConfig;
 use crate::flags::warnings::warn;
-use crate::flags::{duration, feature_gates};
-use crate::text::read;
 
 /// Upstream's fields that are not supported.
 const UNSUPPORTED: &[&str] = &[

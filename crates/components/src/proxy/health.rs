@@ -102,11 +102,11 @@ fn report(path: &str, health: Health, now: Timestamp) -> Option<(bool, Value)> {
 mod tests {
     use std::time::Duration;
 
+    use process::world::World;
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
     use crate::proxy::health_check_ports::tests::ask;
-    use crate::world::World;
 
     #[tokio::test]
     async fn a_port_that_is_taken_does_not_keep_the_other_shut() {

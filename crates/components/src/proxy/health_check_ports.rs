@@ -9,13 +9,12 @@ use api::core::v1::ObjectReference;
 use client::{Client, EventType, Recorder};
 use component_base::endpoints::{self, Handler, Reply};
 use nix::sys::socket::{setsockopt, sockopt};
+use process::world::World;
 use proxy::{Handle, HealthCheck, HealthChecks};
 use tasks::Tasks;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
-
-use crate::world::World;
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 

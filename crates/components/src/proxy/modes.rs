@@ -7,9 +7,9 @@ use clap::Args;
 use linux::netlink::IpNet;
 use proxy::{Config, IpvsConfig, Mode};
 use serde::Deserialize;
+use settings::flag_values::duration;
 
 use super::configuration::period;
-use crate::flags::duration;
 use crate::flags::warnings::warn;
 
 pub fn parse_mode(text: &str) -> Result<Mode> {

@@ -4,15 +4,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use process::text::read;
 use scheduler::Config;
 use scheduler::config::{Extender, Profile};
 use serde::Deserialize;
+use settings::flag_values::duration;
 
 use crate::flags::component_config::{ClientConnection, decode};
-use crate::flags::duration;
 use crate::flags::parsed::ParsedFlags;
 use crate::program::LeaderElectionFlags;
-use crate::text::read;
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]

@@ -9,14 +9,13 @@ use anyhow::{Context, Result, anyhow, ensure};
 use backup::manifest::Manifest;
 use backup::{Backup, Reader, Repository, Storage};
 use clap::{Args, Subcommand};
-use components::environment::own_program;
-use machine::Directory;
 use machine::preflight::require_root;
 use machine::resolve::data_dir_flag::DataDirFlag;
 use machine::service::Service;
-use membership::backups;
+use process::environment::own_program;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use serde_json::json;
+use settings::Directory;
 
 use super::Output;
 use super::backup_upkeep::{self, PruneFlags, Recording};
@@ -31,7 +30,7 @@ pub enum Command {
     /// Back up the objects, keys, settings, manifests and local volumes; exits with 3 if the backup is partial
     Create {
         /// The longest that a pod is frozen for the last pass over its volumes
-        #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = components::flags::positive_duration)]
+        #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = settings::flag_values::positive_duration)]
         freeze_timeout: Duration,
         /// Let the retention delete it
         #[arg(long, hide = true)]
@@ -72,7 +71,7 @@ pub enum Command {
         #[arg(long, hide = true, requires = "namespace")]
         only: Vec<String>,
         /// How long a worker has to connect before its volumes are restored on this machine
-        #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = components::flags::positive_duration)]
+        #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = settings::flag_values::positive_duration)]
         node_timeout: Duration,
         #[command(flatten)]
         flags: RepositoryFlags,
@@ -112,7 +111,7 @@ pub struct RepositoryFlags {
 impl RepositoryFlags {
     /// The repository's location, and the password file of the settings.
     fn resolve(&self) -> Result<(String, Option<PathBuf>)> {
-        let (configured, password_file) = backups::configured_repository(&self.which.directory()?)?;
+        let (configured, password_file) = cluster_backup::configured_repository(&self.which.directory()?)?;
         let location = self.repository.clone().or(configured).filter(|text| !text.is_empty());
         Ok((location.context("give --repository, or set backup-repository")?, password_file))
     }
@@ -150,7 +149,7 @@ impl RepositoryFlags {
 
     fn password(&self, configured: Option<PathBuf>, is_new: bool) -> Result<String> {
         // Trimmed, as by restic.
-        let read = |file: &Path| anyhow::Ok(components::text::read(file)?.trim().to_owned());
+        let read = |file: &Path| anyhow::Ok(process::text::read(file)?.trim().to_owned());
         let password = match (&self.password_file, std::env::var_os(PASSWORD_VARIABLE), &configured) {
             (Some(file), _, _) | (None, None, Some(file)) => read(file)?,
             (None, Some(text), _) => text.into_string().ok().context("the password is not UTF-8")?,
@@ -190,7 +189,7 @@ pub fn run(command: Command) -> Result<ExitCode> {
         }
         Command::Ls { output, flags } => ls(&flags.open(false)?, output)?,
         Command::Verify { due_since: Some(since), flags } => {
-            let now = components::world::World::real().clock.now();
+            let now = process::world::World::real().clock.now();
             println!("verified {} packs", flags.open(false)?.scrub(since.as_second(), now.as_second())?);
         }
         Command::Verify { flags, .. } => {
@@ -204,7 +203,7 @@ pub fn run(command: Command) -> Result<ExitCode> {
             return restore(&flags, id.as_deref(), node_timeout);
         }
         Command::Find { namespace, ids, flags } => find(&flags, &ids, &namespace)?,
-        Command::Agent(which) => backups::serve_stream(&which.directory()?, guard_command)?,
+        Command::Agent(which) => cluster_backup::serve_stream(&which.directory()?, guard_command)?,
         Command::Guard => backup::pause::run_guard()?,
     }
     Ok(ExitCode::SUCCESS)
@@ -234,9 +233,9 @@ fn create(mut flags: RepositoryFlags, freeze_timeout: Duration, is_scheduled: bo
     require_root("corten backup create")?;
     flags.which = flags.which.or_service()?;
     let directory = flags.which.directory()?;
-    let settings = backups::check_source(&directory)?;
+    let settings = cluster_backup::check_source(&directory)?;
     let schedule = settings.cluster_id.filter(|_| is_scheduled);
-    let options = backups::Options { freeze_timeout, guard_command, schedule };
+    let options = cluster_backup::Options { freeze_timeout, guard_command, schedule };
     let (location, _) = flags.resolve()?;
     let recording = Recording::begin(&directory, &settings.node_name, &location);
     let open = || {
@@ -249,7 +248,7 @@ fn create(mut flags: RepositoryFlags, freeze_timeout: Duration, is_scheduled: bo
         );
         flags.open(true)
     };
-    let saved = open().and_then(|it| Ok((backups::create(&directory, &it, &options)?, it)));
+    let saved = open().and_then(|it| Ok((cluster_backup::create(&directory, &it, &options)?, it)));
     recording.finish(saved.as_ref().map(|((backup, manifest), _)| (backup, &manifest.problems[..])));
     let ((backup, manifest), repository) = saved.context("no backup was saved")?;
     print_gaps(&manifest);
@@ -288,7 +287,8 @@ fn ls(repository: &Repository, output: Output) -> Result<()> {
 }
 
 fn find(flags: &RepositoryFlags, ids: &[String], namespace: &str) -> Result<()> {
-    let found = backups::find_namespace(&flags.which.directory()?, &flags.open(false)?, ids, namespace)?;
+    let found =
+        cluster_backup::find_namespace(&flags.which.directory()?, &flags.open(false)?, ids, namespace)?;
     let found = found.map(|(id, contents)| json!({"id": id, "contents": contents}));
     println!("{}", found.unwrap_or_default());
     Ok(())
@@ -306,7 +306,7 @@ fn choose(repository: &Repository, id: Option<&str>) -> Result<(Backup, Reader, 
     let explain = |error| anyhow!("{}: {error}; corten backup ls lists the backups", repository.location());
     let backup = repository.list()?.choose(id).map_err(explain)?.clone();
     let reader = Reader::new(repository, &backup)?;
-    let manifest = backups::read_manifest(&reader)?;
+    let manifest = cluster_backup::read_manifest(&reader)?;
     Ok((backup, reader, manifest))
 }
 
@@ -319,12 +319,12 @@ fn restore(flags: &RepositoryFlags, id: Option<&str>, node_timeout: Duration) ->
     require_root("corten backup restore")?;
     let repository = flags.open(false)?;
     // The restored cluster may have made a newer backup since.
-    let unfinished = backups::unfinished_restore(&flags.which.directory()?);
+    let unfinished = cluster_backup::unfinished_restore(&flags.which.directory()?);
     let (backup, reader, manifest) = choose(&repository, id.or(unfinished.as_deref()))?;
     let directory = Directory::new(flags.which.data_dir.as_ref().unwrap_or(&manifest.data_dir))?;
     println!("restoring backup {} of {:.0} in {}", backup.short_id(), backup.time, directory.root.display());
-    if backups::unfinished_restore(&directory).as_ref() != Some(&backup.id) {
-        backups::restore(&directory, &reader, &backup, &manifest)?;
+    if cluster_backup::unfinished_restore(&directory).as_ref() != Some(&backup.id) {
+        cluster_backup::restore(&directory, &reader, &backup, &manifest)?;
     }
     let started =
         corten(&["restart", "--data-dir"]).arg(&directory.root).status().context("starting the cluster")?;
@@ -332,8 +332,8 @@ fn restore(flags: &RepositoryFlags, id: Option<&str>, node_timeout: Duration) ->
         started.success(),
         "the cluster has not started: fix the error above, and run this command again"
     );
-    let cluster = backups::Cluster::connect(&directory, guard_command)?;
-    let problems = backups::finish_restore(&cluster, &reader, (&backup, &manifest), node_timeout)
+    let cluster = cluster_backup::Cluster::connect(&directory, guard_command)?;
+    let problems = cluster_backup::finish_restore(&cluster, &reader, (&backup, &manifest), node_timeout)
         .context("the cluster runs, and the restore continues when you run this command again")?;
     // The backup's own record has only the backups before it.
     Recording::of(&directory, &backup, &flags.resolve()?.0).finish(Ok((&backup, &manifest.problems)));
@@ -354,10 +354,10 @@ fn restore_namespace(
 ) -> Result<ExitCode> {
     require_root("corten backup restore")?;
     flags.which = flags.which.or_service()?;
-    let cluster = backups::Cluster::connect(&flags.which.directory()?, guard_command)?;
+    let cluster = cluster_backup::Cluster::connect(&flags.which.directory()?, guard_command)?;
     let (backup, reader, manifest) = choose(&flags.open(false)?, id)?;
     println!("restoring namespace {namespace} from backup {} of {:.0}", backup.short_id(), backup.time);
-    let report = backups::restore_namespace(&cluster, &reader, (&backup, &manifest), namespace, only)?;
+    let report = cluster_backup::restore_namespace(&cluster, &reader, (&backup, &manifest), namespace, only)?;
     report.existing.iter().for_each(|object| println!("{object} exists, and stays as it is"));
     println!("restored {} objects in namespace {namespace}", report.created);
     Ok(exit_code(&report.problems))

@@ -6,13 +6,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use backup::{Backup, Repository};
 use clap::Args;
-use components::world::World;
+use cluster_backup::backup_record::{self, Attempt, BackupRecord, Outcome};
 use jiff::Timestamp;
-use machine::Directory;
 use machine::resolve::data_dir_flag::DataDirFlag;
 use machine::resolve::up_flags;
-use machine::settings::backup_retention::{self, Retention};
-use membership::backup_record::{self, Attempt, BackupRecord, Outcome};
+use process::world::World;
+use settings::Directory;
+use settings::backup_retention::{self, Retention};
 
 use super::local_server::{Server, block_on};
 
@@ -22,7 +22,7 @@ pub struct PruneFlags {
     #[arg(long, value_name = "RULES")]
     retention: Option<Retention>,
     /// How long to wait for backups and restores that are using the repository
-    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = components::flags::duration)]
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = settings::flag_values::duration)]
     lock_timeout: Duration,
     /// Do not ask
     #[arg(short, long)]

@@ -5,10 +5,10 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::Args;
 use machine::check::{self, Finding};
-use machine::data_dir::pid_file;
-use machine::problems::{Problem, Severity};
 use machine::resolve::data_dir_flag::DataDirFlag;
 use serde::Serialize;
+use settings::data_dir::pid_file;
+use settings::problems::{Problem, Severity};
 
 use super::Output;
 use super::config::NextStart;

@@ -7,8 +7,9 @@ use anyhow::{Context, Error, Result, bail};
 use clap::Args;
 use client::{Access, ApiResource, Client, HttpTransport};
 use kubectl::Connection;
+use machine::admin_kubeconfig;
 use machine::resolve::data_dir_flag::DataDirFlag;
-use machine::{Directory, admin_kubeconfig};
+use settings::Directory;
 
 #[derive(Args, Clone, Debug)]
 pub struct ClusterFlags {
@@ -57,7 +58,7 @@ impl ClusterFlags {
     pub fn has_users_kubeconfig(&self) -> bool {
         let exists = match std::env::var_os("KUBECONFIG").filter(|list| !list.is_empty()) {
             Some(list) => std::env::split_paths(&list).any(|file| file.exists()),
-            None => kubectl::in_kube_directory("config").exists(),
+            None => kubeconfig::in_kube_directory("config").exists(),
         };
         exists && self.data_dir.is_none()
     }

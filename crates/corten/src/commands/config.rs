@@ -5,18 +5,17 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{Arg, Args, Subcommand};
-use machine::Settings;
 use machine::resolve::arguments::{self, NOT_KEYS, Source, Sources};
 use machine::resolve::data_dir_flag::DataDirFlag;
 use machine::resolve::{self, cluster_settings, up_flags};
 use machine::service::Service;
-use machine::settings::{ClusterSettings, K3sKey, k3s_value, s3_secrets, saved_settings};
-use membership::rollout::model::{Change, Phase};
-use membership::rollout::preview::Preview;
+use rollout::model::{Change, Phase};
+use rollout::preview::Preview;
 use serde::Serialize;
+use settings::{ClusterSettings, K3sKey, Settings, k3s_value, s3_secrets, saved_settings};
 
 use super::Output;
-use super::rollout::{self, RolloutFlags, Session};
+use super::rollout::{RolloutFlags, Session, new_id};
 
 #[derive(Subcommand)]
 pub enum Command {
@@ -110,7 +109,7 @@ pub fn run(command: Command) -> Result<ExitCode> {
 
 fn change(changes: ClusterSettings, flags: &RolloutFlags) -> Result<ExitCode> {
     let session = Session::connect(&flags.which, "config")?;
-    session.follow(session.begin(rollout::new_id(), Change::Settings(changes), flags)?, Phase::Done)
+    session.follow(session.begin(new_id(), Change::Settings(changes), flags)?, Phase::Done)
 }
 
 fn preview(of_cluster: Option<&str>, words: &[OsString]) -> Result<ExitCode> {

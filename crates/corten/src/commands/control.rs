@@ -6,16 +6,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use machine::Directory;
-use machine::data_dir::pid_file;
-use machine::data_dir::restart_notice::RestartNotice;
-use machine::data_dir::run_record::{Outcome, RunRecord};
 use machine::preflight::{self, require_root};
 use machine::resolve::data_dir_flag::DataDirFlag;
 use machine::resolve::up_flags;
 use machine::service::{Service, units};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use settings::Directory;
+use settings::data_dir::pid_file;
+use settings::data_dir::restart_notice::RestartNotice;
+use settings::data_dir::run_record::{Outcome, RunRecord};
 use supervisor::progress;
 
 use super::config::NextStart;
@@ -83,7 +83,7 @@ pub fn restart(flags: RestartFlags) -> Result<ExitCode> {
             return super::first_join::check(&directory, &flags).map(|_| Default::default());
         }
         let settings = NextStart::of(&which, Vec::new())?.settings;
-        machine::data_dir::missing_data::check(&directory, &settings)?;
+        settings::data_dir::missing_data::check(&directory, &settings)?;
         preflight::check_machine(&settings)?;
         flags.addresses.check(&which)
     };

@@ -11,11 +11,11 @@ use apimachinery::percent;
 use clap::Args;
 use client::{Client, Secret};
 use components::reload::{self, FileReloader};
-use components::world::World;
-use components::{executor, logging, text};
 use dashboard::{Audience, Dashboard, OidcSettings, Provider, PublicUrl, Team, Tls};
 use pki::identity::Identity;
 use pki::issue::{CertKeyPair, CertificateAuthority, Subject};
+use process::world::World;
+use process::{executor, logging, text};
 use tokio::net::TcpListener;
 
 use super::cluster_flags::ClusterFlags;

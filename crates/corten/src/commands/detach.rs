@@ -7,9 +7,9 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use components::environment::DETACHED;
-use components::executor::cancel_on_signal;
-use machine::Directory;
+use process::environment::DETACHED;
+use process::executor::cancel_on_signal;
+use settings::Directory;
 use supervisor::progress;
 use tokio_util::sync::CancellationToken;
 

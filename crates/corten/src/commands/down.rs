@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::Args;
-use machine::data_dir::pid_file;
 use machine::preflight::require_root;
 use machine::resolve::data_dir_flag::DataDirFlag;
 use machine::service::Service;
+use settings::data_dir::pid_file;
 
 use super::control;
 use super::purge::PurgeFlags;
@@ -56,7 +56,7 @@ pub fn take_down(which: &DataDirFlag, purge: &PurgeFlags, max_grace: Option<Dura
     let purge = purge.confirm(which, settings.as_ref())?;
     if is_present {
         control::stop_process(&directory)?;
-        membership::backups::thaw_abandoned(&directory);
+        cluster_backup::thaw_abandoned(&directory);
     }
     let finish = || {
         let Some(purge) = &purge else { return Ok(()) };
@@ -67,7 +67,7 @@ pub fn take_down(which: &DataDirFlag, purge: &PurgeFlags, max_grace: Option<Dura
         println!("no cluster in {}", directory.root.display());
         return finish();
     }
-    machine::data_dir::reserve::release_if_disk_is_full(&directory);
+    settings::data_dir::reserve::release_if_disk_is_full(&directory);
     let _claim = match pid_file::claim(&directory.pid_file())? {
         Ok(claim) => claim,
         Err(pid) => bail!("process {pid} has taken the data directory meanwhile"),

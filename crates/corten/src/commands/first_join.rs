@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use components::environment::is_detached;
-use machine::problems::{Problem, Problems};
 use machine::resolve::join_options::must_join;
 use machine::resolve::up_flags::Flags;
 use machine::service::Manager;
-use machine::{Directory, Role, Settings};
 use membership::join;
+use process::environment::is_detached;
+use settings::problems::{Problem, Problems};
+use settings::{Directory, Role, Settings};
 use supervisor::progress::Progress;
 use systemd::notify;
 

@@ -21,7 +21,7 @@ pub struct Flags {
     #[arg(value_name = "KIND/NAME")]
     object: Option<String>,
     /// Show only the changes of this last period, such as 30m
-    #[arg(long, value_name = "DURATION", value_parser = components::flags::positive_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = settings::flag_values::positive_duration)]
     since: Option<Duration>,
     /// Show at most this many of the newest changes; 0 for all
     #[arg(long, value_name = "N", default_value_t = 100)]

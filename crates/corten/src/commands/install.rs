@@ -5,12 +5,12 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use machine::Directory;
 use machine::preflight::{self, require_root};
 use machine::resolve::data_dir_flag::DataDirFlag;
 use machine::resolve::{self, join_flags, up_flags};
 use machine::service::{Manager, Service, files};
 use membership::join;
+use settings::Directory;
 
 use super::down::{self, GracePeriod};
 use super::purge::PurgeFlags;
@@ -60,7 +60,7 @@ pub fn install(own: Flags) -> Result<ExitCode> {
             if requested.runs_pods() {
                 machine::cgroups::check_new_node(&directory)?;
             }
-            machine::data_dir::missing_data::check(&directory, &requested)?;
+            settings::data_dir::missing_data::check(&directory, &requested)?;
         }
     }
     refuse_another_service(manager, &directory)?;

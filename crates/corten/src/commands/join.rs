@@ -3,9 +3,9 @@
 use std::process::ExitCode;
 
 use anyhow::{Result, bail};
-use machine::data_dir::pid_file;
 use machine::resolve::join_flags::Flags;
 use membership::join::prepare;
+use settings::data_dir::pid_file;
 
 use super::up;
 

@@ -3,7 +3,8 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
-use components::world::World;
+use process::world::World;
+
 pub use kubeadm::Command;
 
 pub fn run(command: Command) -> Result<ExitCode> {

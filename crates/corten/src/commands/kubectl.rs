@@ -33,7 +33,8 @@ pub fn run(arguments: Vec<OsString>) -> ExitCode {
 pub(super) fn local_kubeconfig() -> Option<PathBuf> {
     let directory = local_directory(None)?;
     let Ok(Some(settings)) = directory.settings() else { return Some(directory.admin_conf()) };
-    let (copy, name) = (kubectl::in_kube_directory("config"), admin_kubeconfig::name(&directory, &settings));
+    let (copy, name) =
+        (kubeconfig::in_kube_directory("config"), admin_kubeconfig::name(&directory, &settings));
     if std::env::var_os("KUBECONFIG").is_none_or(|list| list.is_empty()) {
         match kubeconfigs::refresh_copy(
             &copy,
@@ -52,7 +53,7 @@ pub(super) fn local_kubeconfig() -> Option<PathBuf> {
 }
 
 /// The data directory of this machine's cluster.
-pub(super) fn local_directory(given: Option<PathBuf>) -> Option<machine::Directory> {
+pub(super) fn local_directory(given: Option<PathBuf>) -> Option<settings::Directory> {
     let data_dir = given.or_else(|| std::env::var_os("CORTEN_DATA_DIR").map(PathBuf::from));
     DataDirFlag { data_dir }.or_service().ok()?.directory().ok()
 }

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use client::{Client, HttpTransport};
-use machine::data_dir::pid_file;
 use machine::preflight::require_root;
 use machine::resolve::data_dir_flag::DataDirFlag;
-use machine::{Directory, Role, Settings};
+use settings::data_dir::pid_file;
+use settings::{Directory, Role, Settings};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -5,12 +5,12 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use machine::Directory;
-use machine::data_dir::pid_file;
-use machine::data_dir::run_record::{Log, RunRecord};
 use machine::preflight::require_root;
 use machine::resolve::data_dir_flag::DataDirFlag;
 use machine::service::{self, Manager, Service, units};
+use settings::Directory;
+use settings::data_dir::pid_file;
+use settings::data_dir::run_record::{Log, RunRecord};
 
 #[derive(Args)]
 pub struct Flags {

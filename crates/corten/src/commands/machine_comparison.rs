@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use membership::machine_comparison::{MachineComparison, RolloutStatus};
+use rollout::machine_comparison::{MachineComparison, RolloutStatus};
 
 /// Each with its label.
 pub fn rows(comparison: &MachineComparison, which: &str) -> Vec<(&'static str, String)> {

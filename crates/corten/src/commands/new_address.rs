@@ -3,12 +3,12 @@
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use go_compat::shell_quote;
-use machine::Directory;
-use machine::ip::dual_stack::NodeIps;
 use machine::resolve::arguments::Source;
 use machine::resolve::data_dir_flag::DataDirFlag;
 use machine::resolve::{self, up_flags};
 use membership::moved_server::FoundServer;
+use settings::Directory;
+use settings::ip::dual_stack::NodeIps;
 
 use super::config::NextStart;
 

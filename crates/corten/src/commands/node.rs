@@ -7,16 +7,17 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use clap::Subcommand;
 use client::{Client, HttpTransport};
-use components::world::World;
 use etcd::proto::etcdserverpb::MemberRemoveRequest;
+use machine::cluster_store;
 use machine::configs::membership::MemberConfig;
-use machine::data_dir::pid_file;
 use machine::preflight::require_root;
 use machine::resolve::data_dir_flag::DataDirFlag;
-use machine::{Directory, Role, Settings, cluster_store};
 use membership::node_removal;
-use membership::replication::members::check_removal;
-use membership::replication::survey::{self, Server, spare_voters};
+use process::world::World;
+use replication::members::check_removal;
+use replication::survey::{self, Server, spare_voters};
+use settings::data_dir::pid_file;
+use settings::{Directory, Role, Settings};
 use tokio::time::Instant;
 
 /// The leader refuses changes for a few seconds after a member has connected.

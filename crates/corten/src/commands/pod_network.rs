@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use clap::Args;
-use components::world::World;
+use process::world::World;
 use supervisor::network_pod::{self, NetworkPod};
 
 #[derive(Args)]
@@ -25,8 +25,8 @@ pub struct Flags {
 }
 
 pub fn run(flags: Flags) -> Result<ExitCode> {
-    components::logging::start("info", None)?;
-    components::executor::run(async |tasks| match (flags.node_name, flags.node_ip, flags.config) {
+    process::logging::start("info", None)?;
+    process::executor::run(async |tasks| match (flags.node_name, flags.node_ip, flags.config) {
         (Some(node_name), Some(node_ip), Some(config)) if !flags.cleanup => {
             let config = serde_json::from_str(&config)
                 .context("--config: install the servers' version of Corten here")?;

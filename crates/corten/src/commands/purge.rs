@@ -6,7 +6,7 @@ use anyhow::Result;
 use clap::Args;
 use machine::purge::{Purge, Scope};
 use machine::resolve::data_dir_flag::DataDirFlag;
-use machine::{Directory, Settings};
+use settings::{Directory, Settings};
 
 #[derive(Args)]
 pub struct PurgeFlags {

@@ -4,15 +4,15 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use components::world::World;
 use machine::configs::membership::MemberConfig;
-use machine::data_dir::pid_file;
 use machine::preflight::require_root;
 use machine::resolve::data_dir_flag::DataDirFlag;
-use machine::{Role, snapshots};
-use membership::replication::peer_tls::PeerTls;
-use membership::replication::{member, survey};
-use membership::restore;
+use machine::snapshots;
+use process::world::World;
+use replication::peer_tls::PeerTls;
+use replication::{member, restore, survey};
+use settings::Role;
+use settings::data_dir::pid_file;
 
 pub const HELP: &str = "Use it only when most servers are lost for good. Stop Corten on this machine first. Writes that \
     had not reached this server are lost, so choose the survivor with the least lag. Afterwards, start Corten, remove \

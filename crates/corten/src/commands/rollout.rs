@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Subcommand};
-use components::world::World;
-use machine::data_dir::pid_file;
-use machine::data_dir::trial::{Stage, Trial};
 use machine::resolve::data_dir_flag::DataDirFlag;
-use membership::rollout::awaited;
-use membership::rollout::endpoint::{self, Command as Request, Refusal};
-use membership::rollout::model::{Change, Machine, Phase, Rollout, View};
-use membership::rollout::progress::{heading, step};
+use process::world::World;
+use rollout::awaited;
+use rollout::endpoint::{self, Command as Request, Refusal};
+use rollout::model::{Change, Machine, Phase, Rollout, View};
+use rollout::progress::{heading, step};
+use settings::data_dir::pid_file;
+use settings::data_dir::trial::{Stage, Trial};
 
 use super::local_server::Server;
 
@@ -55,7 +55,7 @@ pub struct RolloutFlags {
 }
 
 fn timeout(text: &str) -> Result<Duration> {
-    let given = components::flags::duration(text)?;
+    let given = settings::flag_values::duration(text)?;
     ensure!((5..=86_400).contains(&given.as_secs()), "must be between 5s and 24h");
     Ok(given)
 }

@@ -5,12 +5,11 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use components::executor;
-use components::logging;
 use machine::container_runtime::{builtin, handlers};
-use machine::data_dir::pid_file;
 use machine::preflight;
-use machine::settings::options::{CgroupDriver, NodeOptions};
+use process::{executor, logging};
+use settings::data_dir::pid_file;
+use settings::options::{CgroupDriver, NodeOptions};
 use systemd::notify;
 
 #[derive(Args)]

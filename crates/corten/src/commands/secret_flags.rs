@@ -5,10 +5,9 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use machine::Directory;
-use machine::problems::{Problem, Problems};
 use machine::resolve::arguments::{Source, Sources};
-use machine::settings::s3_secrets;
+use settings::problems::{Problem, Problems};
+use settings::{Directory, s3_secrets};
 
 /// If the command line has a secret, re-executes this program with it in the environment instead. Any user
 /// can read a process's command line.

@@ -6,9 +6,10 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use clap::Subcommand;
 use machine::resolve::data_dir_flag::DataDirFlag;
-use machine::{Directory, snapshots};
-use membership::restore::{KeyFlags, restore, restore_kept};
-use membership::snapshot::save;
+use machine::snapshots;
+use replication::restore::{KeyFlags, restore, restore_kept};
+use replication::snapshot::save;
+use settings::Directory;
 
 use super::snapshot_s3::S3Flags;
 

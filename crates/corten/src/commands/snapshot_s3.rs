@@ -4,13 +4,13 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use components::world::World;
 use machine::resolve::up_flags;
-use machine::settings::s3_options::S3Options;
 use machine::snapshots::upload::Uploader;
 use machine::snapshots::{self, plan};
-use machine::{Directory, Settings};
+use process::world::World;
 use s3::{S3Client, S3Target};
+use settings::s3_options::S3Options;
+use settings::{Directory, Settings};
 
 /// Overrides the cluster's S3 settings for one command.
 #[derive(Args)]

@@ -8,23 +8,24 @@ use anyhow::{Context, Result};
 use api::core::v1::{Node, Pod};
 use clap::Args;
 use client::{Client, HttpTransport, ListParams};
-use components::world::World;
+use cluster_backup::backup_record::{self, BackupRecord};
 use machine::certificates::worker;
 use machine::configs::membership::MemberConfig;
-use machine::data_dir::pid_file;
-use machine::data_dir::run_record::{Log, RunRecord};
-use machine::data_dir::trial::Trial;
 use machine::preflight::require_root;
-use machine::problems::{Problem, Problems};
 use machine::resolve::data_dir_flag::DataDirFlag;
 use machine::service::Service;
-use machine::{Directory, Role, Settings, check, snapshots};
-use membership::backup_record::{self, BackupRecord};
-use membership::machine_comparison::{MachineComparison, NodeStatus, node_status};
-use membership::replication::survey::{self, Server};
-use membership::rollout::endpoint::{self, Command};
-use membership::saved_state;
+use machine::{check, snapshots};
+use node_link::saved_state;
+use process::world::World;
+use replication::survey::{self, Server};
+use rollout::endpoint::{self, Command};
+use rollout::machine_comparison::{MachineComparison, NodeStatus, node_status};
 use serde::Serialize;
+use settings::data_dir::pid_file;
+use settings::data_dir::run_record::{Log, RunRecord};
+use settings::data_dir::trial::Trial;
+use settings::problems::{Problem, Problems};
+use settings::{Directory, Role, Settings};
 use traffic::Serving;
 
 use super::{Output, logs, machine_comparison};
@@ -154,7 +155,8 @@ fn observe(directory: &Directory) -> Result<Status> {
     status.is_on_trial = Trial::holds_formats(directory);
     status.server = (settings.role() != Role::Witness).then(|| settings.api_server_url());
     if let Some(joined) = &settings.server {
-        status.server = Some(machine::data_dir::known_servers::KnownServers::load(directory, joined).current);
+        status.server =
+            Some(settings::data_dir::known_servers::KnownServers::load(directory, joined).current);
     }
     if settings.role() == Role::Server {
         status.kubeconfig = Some(settings.kubeconfig.clone().unwrap_or_else(|| directory.admin_conf()));
@@ -226,7 +228,7 @@ async fn ask(directory: &Directory, settings: &Settings, status: &mut Status) ->
     }
     let nodes = client.list::<Node>("", &own("metadata.name")).await.context("listing nodes")?;
     status.nodes = nodes.items.iter().map(node_status).collect();
-    status.problems.extend(membership::address_conflicts::problems(directory, settings, &client).await?);
+    status.problems.extend(node_link::address_conflicts::problems(directory, settings, &client).await?);
     if !joined {
         // It fails if the running server is older than this program, which the version's row says.
         let view = endpoint::send(&client, directory, Command::View).await.unwrap_or_default();
@@ -240,7 +242,7 @@ async fn ask(directory: &Directory, settings: &Settings, status: &mut Status) ->
             backup_record::examine(&client, directory, World::real().clock.now()).await?;
         status.backups = Some(record);
         status.problems.extend(problems);
-        status.problems.extend(membership::backups::move_problems(&client, directory).await);
+        status.problems.extend(cluster_backup::move_problems(&client, directory).await);
         status.problems.extend(addons::helm::problems(&client).await.context("listing HelmCharts")?);
     }
     Ok(())

@@ -7,11 +7,11 @@ use anyhow::{Context, Result, bail};
 use api::core::v1::Secret;
 use clap::{Args, Subcommand};
 use client::ListParams;
-use kubeadm::token::{self, NAMESPACE, SECRET_TYPE};
 use machine::resolve::data_dir_flag::DataDirFlag;
 use membership::join_tokens::{self, JoinCommand, Joiner};
-use membership::server_tokens;
+use replication::server_tokens;
 use serde::Serialize;
+use settings::join_token::{self, NAMESPACE, SECRET_TYPE};
 
 use super::Output;
 use super::local_server::{Server, block_on};
@@ -33,7 +33,7 @@ pub struct CreateFlags {
     #[command(flatten)]
     which: DataDirFlag,
     /// How long the token is valid; 0 for no limit [default: 24h; 15m for a server]
-    #[arg(long, value_name = "DURATION", value_parser = components::flags::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = settings::flag_values::duration)]
     ttl: Option<Duration>,
     /// What the token is for, as `corten token list` shows it
     #[arg(long, value_name = "TEXT")]
@@ -144,7 +144,7 @@ async fn list(server: &Server, output: Output) -> Result<()> {
 }
 
 async fn delete(server: &Server, tokens: &[String]) -> Result<()> {
-    let ids: Option<Vec<&str>> = tokens.iter().map(|text| token::id_of(text)).collect();
+    let ids: Option<Vec<&str>> = tokens.iter().map(|text| join_token::id_of(text)).collect();
     let ids =
         ids.context("a token's ID has six lower-case letters or digits; corten token list shows them")?;
     let mut missing = Vec::new();
@@ -153,7 +153,11 @@ async fn delete(server: &Server, tokens: &[String]) -> Result<()> {
             println!("deleted token {id}");
             continue;
         }
-        match server.client.delete::<Secret>(NAMESPACE, &token::secret_name(id), &Default::default()).await {
+        match server
+            .client
+            .delete::<Secret>(NAMESPACE, &join_token::secret_name(id), &Default::default())
+            .await
+        {
             Ok(()) => println!("deleted token {id}"),
             Err(error) if error.is_not_found() => missing.push(id),
             Err(error) => return Err(error).with_context(|| format!("deleting token {id}")),

@@ -11,16 +11,16 @@ use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use components::environment::own_program;
-use components::executor::cancel_on_signal;
-use components::logging;
-use machine::Directory;
-use machine::data_dir::restart_notice::RestartNotice;
-use machine::data_dir::trial::{ProgramTrial, Stage, Trial};
-use membership::rollout::Switch;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
+use process::environment::own_program;
+use process::executor::cancel_on_signal;
+use process::logging;
+use rollout::Switch;
+use settings::Directory;
+use settings::data_dir::restart_notice::RestartNotice;
+use settings::data_dir::trial::{ProgramTrial, Stage, Trial};
 use systemd::notify;
 use tokio_util::sync::CancellationToken;
 

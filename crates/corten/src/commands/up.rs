@@ -5,19 +5,19 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use components::environment::{is_detached, own_program};
-use components::executor;
-use components::logging;
 use go_compat::shell_quote;
-use machine::data_dir::run_record::Log;
-use machine::data_dir::trial::Trial;
-use machine::data_dir::{pid_file, reserve};
 use machine::preflight::{self, check_machine};
-use machine::problems::Problems;
 use machine::resolve::up_flags::{Flags, MOVED};
 use machine::service::{Manager, units};
-use machine::{Directory, Role, Settings, cgroups, check, container_runtime, node_address, resolve};
-use membership::replication::Restart;
+use machine::{cgroups, check, container_runtime, node_address, resolve};
+use process::environment::{is_detached, own_program};
+use process::{executor, logging};
+use replication::Restart;
+use settings::data_dir::run_record::Log;
+use settings::data_dir::trial::Trial;
+use settings::data_dir::{pid_file, reserve};
+use settings::problems::Problems;
+use settings::{Directory, Role, Settings};
 use supervisor::progress::Progress;
 use systemd::notify;
 use tokio_util::sync::CancellationToken;
@@ -91,7 +91,7 @@ fn claim_and_serve(flags: &Flags, directory: &Directory) -> Result<()> {
     let file = (log == Log::File).then(|| directory.log_file());
     logging::start(if quiet { "warn" } else { logging::level(flags.start.verbosity()) }, file.as_deref())?;
     Problems::reset(directory);
-    membership::backups::thaw_abandoned(directory);
+    cluster_backup::thaw_abandoned(directory);
     let progress = Progress::new(directory, log, is_detached().then_some(detach::READY_TIMEOUT));
     let run = trial::Run::new(directory, flags.sources.command_line());
     run.end(serve(flags, directory, &progress, &run), false).inspect_err(|error| progress.fail(error))
@@ -142,7 +142,7 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress, run: &trial:
         let tasks =
             executor::process_tasks(reported.clone(), supervisor::task_problems::registry(directory))?;
         let shutdown = tasks.shutdown();
-        membership::rollout::enforce_timeout(directory, &tasks);
+        rollout::enforce_timeout(directory, &tasks);
         let boot = tasks.job("boot-timeout", async {
             tokio::time::sleep(BOOT_TIMEOUT).await;
             notify::ready();

@@ -8,12 +8,12 @@ use std::process::{Command, ExitCode, Stdio};
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use machine::resolve::data_dir_flag::DataDirFlag;
-use membership::rollout::model::{Change, Phase, Upgrade, View};
-use membership::rollout::packages::{self, MAX_FILE_BYTES};
-use membership::rollout::release::{CHECKSUMS, Format, INSTALLER, Release, SIGNATURE};
+use rollout::model::{Change, Phase, Upgrade, View};
+use rollout::packages::{self, MAX_FILE_BYTES};
+use rollout::release::{CHECKSUMS, Format, INSTALLER, Release, SIGNATURE};
 
 use super::config::NextStart;
-use super::rollout::{self, RolloutFlags, Session};
+use super::rollout::{RolloutFlags, Session, new_id};
 
 /// Of the checksums and of their signature, which travel in every order.
 const MAX_TEXT_BYTES: u64 = 16 << 10;
@@ -28,7 +28,7 @@ pub struct Flags {
 
 pub fn run(flags: Flags) -> Result<ExitCode> {
     let session = Session::connect(&flags.rollout.which, "upgrade")?;
-    let (directory, id) = (&session.server.directory, rollout::new_id());
+    let (directory, id) = (&session.server.directory, new_id());
     let begun = begin(&session, &id, &flags);
     let is_in_use = |view: &View| view.state.active().is_some_and(|active| active.id == id);
     if !begun.as_ref().is_ok_and(is_in_use) {
@@ -67,7 +67,7 @@ fn begin(session: &Session, id: &str, flags: &Flags) -> Result<View> {
     // Otherwise it is resumed or refused, and needs neither.
     if view.state.active().is_none() {
         upgrade.files = fetch_packages(source, &release, &view, &folder)?;
-        let snapshot = membership::snapshot::save(directory, None).context("taking a snapshot")?;
+        let snapshot = replication::snapshot::save(directory, None).context("taking a snapshot")?;
         println!("saved the snapshot {}", snapshot.display());
     }
     session.begin(id.to_owned(), Change::Upgrade(upgrade), &flags.rollout)

@@ -2,9 +2,9 @@
 
 use std::process::Command;
 
-use machine::data_dir::node_conf::{self, JoinedNode};
-use machine::{Directory, Settings};
 use pki::issue::Subject;
+use settings::data_dir::node_conf::{self, JoinedNode};
+use settings::{Directory, Settings};
 
 use crate::cluster::{CommandOutput, eventually, run, step};
 use crate::lan::{Host, Lan};
@@ -53,7 +53,7 @@ fn join_as_by_a_file(server: &Host, worker: &Host) {
     let url = format!("https://{}:6443", server.address);
     let text = node_conf::render(&url, &node, &ca.pair.certificate, &ca.sign(&subject, now).unwrap());
     let mut settings =
-        Settings { node_name: node.name, advertise_address: address, ranges, ..machine::settings::example() };
+        Settings { node_name: node.name, advertise_address: address, ranges, ..settings::example() };
     (settings.server, settings.secure_port, settings.id) = (Some(url), 0, directory.id());
     (settings.node.runtime, settings.control_plane.pod_network) = (None, Some(pod_network));
     directory.create().unwrap();

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashSet};
 
 use apimachinery::fields::Selector;
 use client::{Gvr, ListParams};
-use kubectl::drain::{LookupFailure, PodFilter, has_local_data, is_unmanaged};
+use drain::{LookupFailure, PodFilter, has_local_data, is_unmanaged};
 use tree::{Value, json};
 
 use crate::forward::Api;

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use apimachinery::status::Status;
 use client::Gvr;
+use drain::{Driver, DriverError, PodRemover, Step};
 use futures::future::join_all;
 use http::Method;
-use kubectl::drain::{Driver, Error, PodRemover, Step};
 use tokio::time::sleep;
 use tree::Value;
 
@@ -19,6 +20,27 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// Looks at the node that get a 401 in a row. Valid credentials get one too: from an API server that has just started
 /// and lacks its identity provider's keys, or when a plugin's token expires on the way.
 const MAX_REJECTIONS: usize = 15;
+
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("{}", .0.message)]
+    Status(Box<Status>),
+    #[error("{0}")]
+    Message(String),
+}
+
+impl DriverError for Error {
+    fn from_message(message: String) -> Error {
+        Error::Message(message)
+    }
+
+    fn status(&self) -> Option<&Status> {
+        match self {
+            Error::Status(status) => Some(status),
+            Error::Message(_) => None,
+        }
+    }
+}
 
 struct Evictor<'a> {
     api: &'a Api,
@@ -122,8 +144,7 @@ impl Evictor<'_> {
             return Ok(Value::Null);
         }
         let status = serde_json::from_slice(&collect(body).await.unwrap_or_default()).ok();
-        let unexplained =
-            || apimachinery::status::Status::failure(head.status.as_u16(), "", head.status.to_string());
+        let unexplained = || Status::failure(head.status.as_u16(), "", head.status.to_string());
         Err(client::Error::Status(Box::new(status.unwrap_or_else(unexplained))))
     }
 }
@@ -139,6 +160,8 @@ fn is_transient(error: &client::Error, method: &Method) -> bool {
 }
 
 impl Driver for Evictor<'_> {
+    type Error = Error;
+
     /// Outlasts an outage: no user is there to start the drain again, and it may have evicted the API's own proxy.
     async fn send(
         &self,
@@ -163,7 +186,7 @@ impl Driver for Evictor<'_> {
         }
     }
 
-    fn report(&self, pod: &Value, step: Step<'_>) {
+    fn report(&self, pod: &Value, step: Step<'_, Error>) {
         match step {
             Step::Refused { error, .. } => {
                 // A cause names the budget.

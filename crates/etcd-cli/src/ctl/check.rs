@@ -16,7 +16,7 @@ use hyper_util::rt::TokioIo;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::{Call, Exit, kv, output, session};
+use super::{Call, Exit, kv, output};
 use crate::go;
 
 /// The timeout for cleanup and compaction.
@@ -64,7 +64,7 @@ async fn clean_up(call: &Call, client: &Client) -> Result<(), Exit> {
     let deleted = match client::within(CLEANUP_TIMEOUT, client.kv().delete_range(request)).await {
         Ok(response) => response,
         Err(status) => {
-            let error = session::text(&status);
+            let error = etcd::client::error_text(&status);
             output::print(format!("FAIL: Cleanup failed during key deletion: ERROR({error})\n"));
             return Ok(());
         }
@@ -139,7 +139,7 @@ pub(super) async fn perf(call: &Call) -> Result<(), Exit> {
                 free.push(client);
                 times.push(time);
                 if let Err(status) = done {
-                    *errors.entry(session::text(&status)).or_insert(0) += 1;
+                    *errors.entry(etcd::client::error_text(&status)).or_insert(0) += 1;
                 }
             }
             () = tokio::time::sleep_until(due), if more && !free.is_empty() => {
@@ -208,7 +208,7 @@ pub(super) async fn datascale(call: &Call) -> Result<(), Exit> {
     let mut puts = stream::iter(puts).buffer_unordered(count);
     while let Some((_, done)) = puts.next().await {
         if let Err(status) = done {
-            *errors.entry(session::text(&status)).or_insert(0) += 1;
+            *errors.entry(etcd::client::error_text(&status)).or_insert(0) += 1;
         }
     }
     let after = memory(call, "after").await?;

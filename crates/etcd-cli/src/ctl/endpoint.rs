@@ -12,7 +12,7 @@ use tonic::{Code, Status};
 
 use super::json::{self, Json, Object};
 use super::output::{self, Format};
-use super::{Call, Exit, fields, session};
+use super::{Call, Exit, fields};
 use crate::go;
 
 /// The endpoints from `--endpoints`, or with `--cluster` those of all members.
@@ -25,7 +25,7 @@ pub(super) async fn all(call: &Call) -> Result<Vec<String>, Exit> {
     let client = call.connect(call.config(endpoints)?).await?;
     let request = MemberListRequest { linearizable: true };
     let members = call.within(&client, client.cluster().member_list(request)).await.map_err(|status| {
-        let what = session::text(&status);
+        let what = etcd::client::error_text(&status);
         Exit::new(Exit::ERROR, format!("failed to fetch endpoints from etcd cluster member list: {what}"))
     })?;
     Ok(members.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
@@ -119,7 +119,7 @@ async fn ill(call: &Call, client: &Client) -> String {
         Ok(_) => {}
         // The read went through consensus, so the member is healthy.
         Err(status) if status.code() == Code::PermissionDenied => {}
-        Err(status) => return session::text(&status),
+        Err(status) => return etcd::client::error_text(&status),
     }
     let list = AlarmRequest { action: AlarmAction::Get.into(), ..AlarmRequest::default() };
     match call.within(client, client.maintenance().alarm(list)).await {
@@ -170,7 +170,7 @@ async fn ask<T>(
         match ask(&client).await {
             Ok(response) => responses.push(EndpointResponse { endpoint, name, response }),
             Err(status) => {
-                let error = session::text(&status);
+                let error = etcd::client::error_text(&status);
                 output::warn(&format!("Failed to get the {what} of endpoint {endpoint} ({error})"));
                 failure = Some(status);
             }

@@ -7,7 +7,7 @@ use etcd::proto::etcdserverpb::{
 };
 
 use super::output::{self, Format, line};
-use super::{Call, Exit, session};
+use super::{Call, Exit};
 use crate::go;
 
 fn id(call: &Call) -> Result<i64, Exit> {
@@ -21,8 +21,9 @@ pub(super) async fn grant(call: &Call) -> Result<(), Exit> {
         go::parse_int(&call.word(0), 10).map_err(|what| Exit::arguments(format!("bad TTL ({what})")))?;
     let client = call.client().await?;
     let response = call.within(&client, client.lease().lease_grant(LeaseGrantRequest { ttl, id: 0 })).await;
-    let failed =
-        |status| Exit::new(Exit::ERROR, format!("failed to grant lease ({})", session::text(&status)));
+    let failed = |status| {
+        Exit::new(Exit::ERROR, format!("failed to grant lease ({})", etcd::client::error_text(&status)))
+    };
     let response = response.map_err(failed)?;
     call.print_message(&response, &format!("lease {:016x} granted with TTL({}s)", response.id, response.ttl))
 }
@@ -32,8 +33,9 @@ pub(super) async fn revoke(call: &Call) -> Result<(), Exit> {
     let id = id(call)?;
     let client = call.client().await?;
     let response = call.within(&client, client.lease().lease_revoke(LeaseRevokeRequest { id })).await;
-    let failed =
-        |status| Exit::new(Exit::ERROR, format!("failed to revoke lease ({})", session::text(&status)));
+    let failed = |status| {
+        Exit::new(Exit::ERROR, format!("failed to revoke lease ({})", etcd::client::error_text(&status)))
+    };
     call.print_message(&response.map_err(failed)?, &format!("lease {id:016x} revoked"))
 }
 
@@ -77,7 +79,8 @@ pub(super) async fn keep_alive(call: &Call) -> Result<(), Exit> {
     let not_found = || Exit::new(Exit::CONNECTION, "etcdserver: requested lease not found");
     loop {
         let response = client.keep_alive(id).await;
-        let response = response.map_err(|status| Exit::new(Exit::CONNECTION, session::text(&status)))?;
+        let response =
+            response.map_err(|status| Exit::new(Exit::CONNECTION, etcd::client::error_text(&status)))?;
         if call.flags.bool("once") {
             return if response.ttl > 0 { show(&response) } else { Err(not_found()) };
         }

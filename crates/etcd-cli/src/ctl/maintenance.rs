@@ -1,7 +1,5 @@
 //! `etcdctl alarm`, `compaction`, `defrag`, `downgrade`, `snapshot` and `version`.
 
-use std::fs::File;
-use std::io::Write as _;
 use std::path::Path;
 
 use clap::Parser as _;
@@ -10,12 +8,10 @@ use etcd::proto::etcdserverpb::alarm_request::AlarmAction;
 use etcd::proto::etcdserverpb::downgrade_request::DowngradeAction;
 use etcd::proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, CompactionRequest, DefragmentRequest, DowngradeRequest,
-    SnapshotRequest,
 };
-use sha2::{Digest as _, Sha256};
 
 use super::output::line;
-use super::{API_VERSION, Call, Exit, VERSION, endpoint, output, session};
+use super::{API_VERSION, Call, Exit, VERSION, endpoint, output};
 use crate::go;
 use crate::utl;
 
@@ -74,7 +70,7 @@ pub(super) async fn defrag(call: &Call) -> Result<(), Exit> {
         match call.within(&client, client.maintenance().defragment(DefragmentRequest {})).await {
             Ok(_) => output::print(format!("Finished defragmenting etcd member[{endpoint}]\n")),
             Err(status) => {
-                let error = session::text(&status);
+                let error = etcd::client::error_text(&status);
                 output::warn(&format!("Failed to defragment etcd member[{endpoint}] ({error})"));
                 failures += 1;
             }
@@ -138,7 +134,7 @@ pub(super) async fn snapshot_save(call: &Call) -> Result<(), Exit> {
         ));
     }
     let client = call.client().await?;
-    let saved = save(&client, path);
+    let saved = etcd::client::save_snapshot(&client, path);
     // A large store takes long, so the default timeout does not apply.
     let done = match call.flags.is_set("command-timeout") {
         true => match tokio::time::timeout(call.timeout(), saved).await {
@@ -150,44 +146,4 @@ pub(super) async fn snapshot_save(call: &Call) -> Result<(), Exit> {
     done.map_err(|error| Exit::new(Exit::INTERRUPTED, error))?;
     output::print(format!("Snapshot saved at {}\n", path.display()));
     Ok(())
-}
-
-/// Saves a member's snapshot to `path`. It is written to a temporary file first, so `path` is never
-/// incomplete.
-///
-/// # Errors
-/// A message for the user.
-pub async fn save(client: &Client, path: &Path) -> Result<(), String> {
-    let part = path.with_added_extension("part");
-    let draft = linux::file::Draft::create(&part, 0o600)
-        .map_err(|error| format!("could not open {} ({error})", part.display()))?;
-    receive(client, draft.file()).await?;
-    draft
-        .commit(path)
-        .map_err(|error| format!("could not rename {} to {} ({error})", part.display(), path.display()))
-}
-
-/// Receives the database, and verifies the SHA-256 that follows it.
-async fn receive(client: &Client, mut file: &File) -> Result<(), String> {
-    const SUM: usize = 32;
-    let text = |status| session::text(&status);
-    let mut stream = client.maintenance().snapshot(SnapshotRequest {}).await.map_err(text)?.into_inner();
-    let mut hasher = Sha256::new();
-    let mut tail: Vec<u8> = Vec::new();
-    let mut size: usize = 0;
-    while let Some(part) = stream.message().await.map_err(text)? {
-        file.write_all(&part.blob).map_err(|error| format!("writing the snapshot: {error}"))?;
-        size += part.blob.len();
-        tail.extend(part.blob);
-        let settled = tail.len().saturating_sub(SUM);
-        hasher.update(tail.drain(..settled).as_slice());
-    }
-    // The checksum follows pages whose size is a multiple of 512 bytes.
-    if size % 512 != SUM {
-        return Err(format!("sha256 checksum not found [bytes: {size}]"));
-    }
-    match hasher.finalize().as_slice() == tail {
-        true => Ok(()),
-        false => Err("the snapshot does not match its checksum".into()),
-    }
 }

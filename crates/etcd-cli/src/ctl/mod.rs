@@ -24,7 +24,6 @@ mod txn;
 mod usage;
 mod watch;
 
-pub use maintenance::save as save_snapshot;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;

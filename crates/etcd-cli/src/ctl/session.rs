@@ -40,17 +40,7 @@ impl Exit {
 
 impl From<Status> for Exit {
     fn from(status: Status) -> Self {
-        Exit::new(Exit::ERROR, text(&status))
-    }
-}
-
-/// Formats an error as upstream's client does: etcd's own errors bare, others with their gRPC code.
-pub(super) fn text(status: &Status) -> String {
-    let message = status.message();
-    match status.code() {
-        _ if message.starts_with("etcdserver: ") => message.to_owned(),
-        Code::DeadlineExceeded => "context deadline exceeded".to_owned(),
-        code => format!("rpc error: code = {code:?} desc = {message}"),
+        Exit::new(Exit::ERROR, etcd::client::error_text(&status))
     }
 }
 
@@ -90,7 +80,7 @@ impl Call {
         let token = async { client.authenticate().await.map(Response::new) };
         match client::within(limit, token).await {
             Ok(()) => Ok(client),
-            Err(status) => Err(Exit::new(Exit::CONNECTION, text(&status))),
+            Err(status) => Err(Exit::new(Exit::CONNECTION, etcd::client::error_text(&status))),
         }
     }
 

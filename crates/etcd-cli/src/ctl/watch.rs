@@ -11,7 +11,7 @@ use tokio::process::Command;
 use super::fields::event_type;
 use super::flags::{self, Argument, Values};
 use super::output::{self, line};
-use super::{Call, Exit, kv, session, txn};
+use super::{Call, Exit, kv, txn};
 use crate::go;
 
 /// What to watch, and what to run for each event.
@@ -84,7 +84,7 @@ async fn follow(call: &Call, watcher: &mut Watcher, command: &[Bytes]) -> Result
     let response = match watcher.next().await {
         Ok(response) => response,
         Err(status) => {
-            output::warn(&format!("watch was canceled ({})", session::text(&status)));
+            output::warn(&format!("watch was canceled ({})", etcd::client::error_text(&status)));
             return Ok(false);
         }
     };

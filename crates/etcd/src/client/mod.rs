@@ -6,14 +6,16 @@
 
 mod channel;
 mod endpoint;
+mod snapshot;
 mod tls;
 mod watch;
 
 use std::time::Duration;
 
-use tonic::{Response, Status};
+use tonic::{Code, Response, Status};
 
 pub use channel::Channel;
+pub use snapshot::save_snapshot;
 pub use tls::{Tls, unverified};
 pub use watch::{Progress, Watcher};
 
@@ -169,5 +171,15 @@ pub async fn within<T>(
     match tokio::time::timeout(limit, call).await {
         Ok(result) => result.map(Response::into_inner),
         Err(_) => Err(Status::deadline_exceeded("context deadline exceeded")),
+    }
+}
+
+/// Formats an error as upstream's client does: etcd's own errors bare, others with their gRPC code.
+pub fn error_text(status: &Status) -> String {
+    let message = status.message();
+    match status.code() {
+        _ if message.starts_with("etcdserver: ") => message.to_owned(),
+        Code::DeadlineExceeded => "context deadline exceeded".to_owned(),
+        code => format!("rpc error: code = {code:?} desc = {message}"),
     }
 }

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use api::Read as _;
 use api::core::v1::ConfigMap;
 use network::dns::{CustomConfig, custom_files};
 use tree::Value;
@@ -148,7 +149,7 @@ impl Editor<'_> {
 
     fn dns(&mut self) {
         let custom =
-            tree::from_value::<ConfigMap>(self.objects.get("configmaps/kube-system/coredns-custom").clone());
+            ConfigMap::read_exactly(&self.objects.get("configmaps/kube-system/coredns-custom").to_string());
         let domain = self.config.get("cluster-domain").unwrap_or("cluster.local");
         let warnings = custom
             .map(|map| CustomConfig::parse(&custom_files(&map), domain, &[]).warnings)

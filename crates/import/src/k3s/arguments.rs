@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::Result;
-use machine::settings::config_file::{self, Value};
+use settings::config_file::{self, Value};
 
 use crate::config::Config;
 use crate::host::{self, Variables};

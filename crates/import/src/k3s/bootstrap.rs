@@ -65,9 +65,9 @@ impl Bootstrap {
             let encoded =
                 opened.as_ref().and_then(|all| all[name]["Content"].as_str().or(all[name].as_str()));
             if let Some(bytes) = encoded.and_then(|text| BASE64_STANDARD.decode(text).ok()) {
-                files.insert(name, components::text::decode(&bytes)?);
+                files.insert(name, process::text::decode(&bytes)?);
             } else if path.exists() {
-                files.insert(name, components::text::read(&path)?);
+                files.insert(name, process::text::read(&path)?);
             }
         }
         Ok(Bootstrap { files, is_from_datastore: opened.is_some() })

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use apimachinery::codec::yaml;
-use machine::data_dir::kept::entries;
+use settings::data_dir::kept::entries;
 
 use crate::draft::Draft;
 use crate::files::MAX_DEPTH;
@@ -30,7 +30,7 @@ pub fn merge_drop_ins(folder: &Path, draft: &mut Draft) -> Result<()> {
     let mut merged = tree::json!({});
     for file in &files {
         let reading = || format!("reading {}", file.display());
-        let drop_in = yaml::parse_file(&components::text::read(file)?, 0).with_context(reading)?;
+        let drop_in = yaml::parse_file(&process::text::read(file)?, 0).with_context(reading)?;
         if !drop_in.is_null() {
             merged = apimachinery::patch::merge::apply(merged, drop_in).with_context(reading)?;
         }
@@ -54,7 +54,7 @@ mod tests {
     fn the_users_drop_ins_become_one_file() {
         let root = tempfile::tempdir().unwrap();
         let folder = root.path().join("kubelet.conf.d");
-        let mut draft = Draft::new(machine::Directory::new(&root.path().join("d")).unwrap()).unwrap();
+        let mut draft = Draft::new(settings::Directory::new(&root.path().join("d")).unwrap()).unwrap();
         let write =
             |name: &str, text: &str| Content::File(text.into(), 0o600).write(&folder.join(name)).unwrap();
         write("00-k3s-defaults.conf", "cgroupDriver: systemd");

@@ -39,8 +39,9 @@ pub fn adopt_classes(objects: &mut Objects, report: &mut Report, places: &Places
             class["parameters"]["nodePath"] = path.into();
             report.step(format!("give the StorageClass {} the nodePath {path}, for all nodes", name(class)));
         }
-        let ignored =
-            tree::from_value(class.clone()).map(|class| unsupported_in_class(&class)).unwrap_or_default();
+        let ignored = api::Read::read_exactly(&class.to_string())
+            .map(|class| unsupported_in_class(&class))
+            .unwrap_or_default();
         ignored.iter().for_each(|why| report.differs(format!("in the StorageClass {}, {why}", name(class))));
     });
     objects.edit("persistentvolumeclaims/", |claim| {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use addons::manifests::record::{ObjectId, Origin, Record};
 use anyhow::Result;
 use apimachinery::codec::yaml::{self, Scalars};
-use machine::data_dir::kept::entries;
+use settings::data_dir::kept::entries;
 use tree::Value;
 
 use super::add_ons::{PACKAGED, add_on_of};
@@ -81,7 +81,7 @@ impl Manifests {
         };
         let mut defined = BTreeMap::new();
         for file in self.manifests().filter(|file| !is_kustomized(file)) {
-            let content = components::text::read(&self.root.join(file)).unwrap_or_default();
+            let content = process::text::read(&self.root.join(file)).unwrap_or_default();
             for document in yaml::documents(&content, Scalars::Resolved).unwrap_or_default() {
                 let is_list = document.value["kind"] == "List";
                 for object in items(&document.value["items"]).filter(|_| is_list).chain([&document.value]) {

@@ -22,8 +22,8 @@ mod traefik;
 
 use std::path::{Path, PathBuf};
 
+use ::settings::data_dir::kept::entries;
 use anyhow::{Context, Result, bail, ensure};
-use machine::data_dir::kept::entries;
 use machine::{encryption_file, resolve};
 
 use crate::draft::{Draft, Role, Survey};
@@ -188,7 +188,7 @@ impl K3s<'_> {
     fn tokens(&self) -> Vec<String> {
         let config = &self.draft.config;
         let files = [Some(self.data.join("server/token")), config.get("token-file").map(PathBuf::from)];
-        let read = files.into_iter().flatten().filter_map(|file| components::text::read(&file).ok());
+        let read = files.into_iter().flatten().filter_map(|file| process::text::read(&file).ok());
         read.chain(config.get("token").map(str::to_owned)).collect()
     }
 
@@ -198,7 +198,7 @@ impl K3s<'_> {
         let bootstrap = Bootstrap::read(&contents.keys, &self.tokens(), &server)?;
         let keys = bootstrap.keys(&server)?;
         let own_file = self.draft.config.argument("kube-apiserver-arg", "encryption-provider-config");
-        let of_user = own_file.map(|file| components::text::read(file.as_ref())).transpose()?;
+        let of_user = own_file.map(|file| process::text::read(file.as_ref())).transpose()?;
         let encryption = of_user.as_deref().or(bootstrap.encryption_config());
         let objects = self.draft.runtime.block_on(Objects::read(contents, encryption));
         let mut objects =

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use machine::data_dir::kept::entries;
+use settings::data_dir::kept::entries;
 
 use crate::host::{Variables, read_variables};
 
@@ -54,7 +54,7 @@ fn read_unit(root: &Path, file: &Path, name: &str) -> Result<Service> {
     let drop_ins = drop_ins.iter().filter(|path| path.extension().is_some_and(|it| it == "conf"));
     let (mut command, mut variables, mut files) = (String::new(), Variables::new(), Vec::new());
     for path in std::iter::once(file).chain(drop_ins.map(PathBuf::as_path)) {
-        let text = components::text::read(path)?;
+        let text = process::text::read(path)?;
         let lines = text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';']));
         for line in Vec::from_iter(lines).join("\n").replace("\\\n", " ").lines() {
             let line = line
@@ -79,7 +79,7 @@ fn read_unit(root: &Path, file: &Path, name: &str) -> Result<Service> {
 fn read_script(root: &Path, file: &Path, name: &str) -> Result<Service> {
     let mut variables = read_variables(&root.join("etc/conf.d").join(name))?;
     variables.extend(read_variables(&root.join(format!("etc/rancher/k3s/{name}.env")))?);
-    let text = components::text::read(file)?.replace('\r', "");
+    let text = process::text::read(file)?.replace('\r', "");
     let assignment = text.split_once("\ncommand_args=").and_then(|(_, rest)| shlex::Shlex::new(rest).next());
     let words = arguments(&assignment.unwrap_or_default(), &variables)?;
     let is_enabled = root.join("etc/runlevels/default").join(name).is_symlink();

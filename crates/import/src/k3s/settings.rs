@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use machine::resolve::{arguments, up_flags};
-use machine::settings::{K3sKey, k3s_key, k3s_value};
+use settings::{K3sKey, k3s_key, k3s_value};
 
 use super::add_ons::PACKAGED;
 use crate::config::Config;
@@ -121,7 +121,7 @@ pub fn add_tokens(config: &mut Config, [of_servers, of_agents]: [Option<String>;
         config.set_default("agent-token", password);
     }
     let Some(password) = of_servers else { return };
-    let in_file = config.get("token-file").and_then(|file| components::text::read(file.as_ref()).ok());
+    let in_file = config.get("token-file").and_then(|file| process::text::read(file.as_ref()).ok());
     if in_file.is_none_or(|token| super::bootstrap::password(&token) != password) {
         config.take("token-file");
         config.set("token", password);

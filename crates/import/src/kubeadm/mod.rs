@@ -6,11 +6,11 @@ mod static_pod;
 
 use std::path::{Path, PathBuf};
 
+use ::settings::data_dir::kept::entries;
 use anyhow::{Context, Result, ensure};
-use components::text::read;
-use machine::data_dir::kept::entries;
 use machine::service::Manager;
 use pki::issue::CertKeyPair;
+use process::text::read;
 
 use crate::draft::{Draft, Role, Survey};
 use crate::host::{self, KUBELET_DIR, Process};

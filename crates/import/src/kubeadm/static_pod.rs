@@ -19,7 +19,7 @@ pub fn read_yaml(path: &Path) -> Result<Value> {
     if !path.exists() {
         return Ok(Value::Null);
     }
-    let parsed = apimachinery::codec::yaml::parse_file(&components::text::read(path)?, 0);
+    let parsed = apimachinery::codec::yaml::parse_file(&process::text::read(path)?, 0);
     parsed.with_context(|| format!("reading {}", path.display()))
 }
 

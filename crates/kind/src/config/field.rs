@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use apimachinery::codec::yaml::{self, Scalars};
-use machine::settings::config_file::boolean;
+use settings::config_file::boolean;
 use tree::Value;
 
 /// What is wrong with a configuration, and what has no effect.

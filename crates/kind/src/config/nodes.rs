@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use apimachinery::names;
 use machine::configs::kubelet::is_allowed_for_kubelet;
-use machine::settings::config_file::literal_path;
+use settings::config_file::literal_path;
 use test_cluster::spec::{ClusterSpec, IpFamily, Mount, NodeSpec, Protocol, PublishedPort};
 
 use super::containerd::REGISTRIES_HINT;

@@ -6,10 +6,10 @@ use anyhow::{Context, Result, ensure};
 use api::core::v1::Taint;
 use apimachinery::names::is_dns1123_subdomain;
 use serde::Deserialize;
+use settings::join_token::KUBEADM_GROUP;
 
 use super::{Argument, DEFAULT_CRI_SOCKET};
 use crate::flags::{Init, NodeFlags};
-use crate::token::KUBEADM_GROUP;
 
 const DEFAULT_PORT: u16 = 6443;
 

@@ -1,6 +1,7 @@
 //! `kubectl drain`: cordons nodes, and removes their pods.
 
 use apimachinery::labels::Selector;
+use drain::{DrainPlan, Driver, DriverError, LookupFailure, PodFilter, PodRemover, Step};
 use go_compat::{format_std_duration, quote};
 use http::Method;
 use tree::Value;
@@ -8,7 +9,6 @@ use tree::Value;
 use super::cordon;
 use crate::cli::{Args, Command, Flag};
 use crate::discovery::{Discovery, Resource};
-use crate::drain::{DrainPlan, Driver, LookupFailure, PodFilter, PodRemover, Step};
 use crate::flags::{self, DryRun};
 use crate::object::ValueExt as _;
 use crate::rest::{Api, ListOptions, Request, decode};
@@ -57,7 +57,19 @@ struct CommandLine<'a> {
     dry_run: DryRun,
 }
 
+impl DriverError for Error {
+    fn from_message(message: String) -> Error {
+        Error::Message(message)
+    }
+
+    fn status(&self) -> Option<&apimachinery::status::Status> {
+        Error::status(self)
+    }
+}
+
 impl Driver for CommandLine<'_> {
+    type Error = Error;
+
     async fn send(&self, method: Method, pod: &Value, subresource: &str, body: &Value) -> Result<Value> {
         let request =
             Request::object(method.clone(), &pods::resource(), pod.namespace(), pod.name(), subresource)?;
@@ -70,7 +82,7 @@ impl Driver for CommandLine<'_> {
         self.api.fetch(request).await.map(|_| Value::Null)
     }
 
-    fn report(&self, pod: &Value, step: Step<'_>) {
+    fn report(&self, pod: &Value, step: Step<'_, Error>) {
         let (suffix, is_verbose) = (self.dry_run.suffix(), log::enabled(2) && self.dry_run == DryRun::None);
         let (name, namespace) = (quote(pod.name()), quote(pod.namespace()));
         let print = |operation: &str| outln!("pod/{} {operation}{suffix}", pod.name());
@@ -187,7 +199,8 @@ impl Drainer<'_> {
         }
         let removed = match self.eviction_version()? {
             Some(version) => {
-                self.context.block_on(self.remover.evict(&plan.pods, &version)).map_err(Error::without_prefix)
+                let errors = self.context.block_on(self.remover.evict(&plan.pods, &version));
+                Error::aggregate(errors).map_err(Error::without_prefix)
             }
             None => self.context.block_on(self.remover.delete(&plan.pods)),
         };

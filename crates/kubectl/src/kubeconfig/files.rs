@@ -6,10 +6,10 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use apimachinery::codec::yaml;
+use kubeconfig::replace::{self, FileLock};
 
 use super::document::{Kubeconfig, Section};
 use crate::error::path_error;
-use crate::settings::rewrite::{self, FileLock};
 use crate::settings::schema::UnknownFields;
 use crate::{Error, Result, errln, error, fail, log};
 
@@ -139,17 +139,17 @@ impl KubeconfigFiles {
         if self.paths.is_empty() {
             fail!("KUBECONFIG names no file");
         }
-        rewrite::create_directory_of(&self.default_file())?;
+        replace::create_directory_of(&self.default_file())?;
         // One order for all writers, so that two cannot wait for each other.
         let mut sorted = self.paths.clone();
         sorted.sort();
-        let _locks = sorted.iter().map(|path| FileLock::acquire(path)).collect::<Result<Vec<_>>>()?;
+        let _locks = sorted.iter().map(|path| FileLock::acquire(path)).collect::<Result<Vec<_>, _>>()?;
         let before = self.load_existing()?;
         let mut after = before.clone();
         let outcome = change(&mut after)?;
         for (path, config) in self.changed_files(&before, &after, paths)? {
             let text = yaml::to_string(&config.to_value(UnknownFields::Keep)?);
-            rewrite::replace(&path, text.as_bytes(), 0o600)?;
+            replace::replace(&path, text.as_bytes(), 0o600)?;
         }
         Ok(outcome)
     }

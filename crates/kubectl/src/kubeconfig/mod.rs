@@ -23,7 +23,7 @@ pub use files::{KubeconfigFiles, Paths};
 use self::exec::PluginRules;
 use self::selection::{Overrides, Selection};
 use crate::cli::Args;
-use crate::settings::{paths, text};
+use crate::settings::text;
 use crate::{Context, Result, log};
 
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -52,7 +52,7 @@ pub fn files(context: &Context) -> KubeconfigFiles {
     KubeconfigFiles::choose(
         context.globals.string("kubeconfig"),
         &std::env::var_os("KUBECONFIG").unwrap_or_default(),
-        paths::in_kube_directory("config"),
+        kubeconfig::in_kube_directory("config"),
         context.local_kubeconfig.as_deref().filter(|_| !names_server),
     )
 }

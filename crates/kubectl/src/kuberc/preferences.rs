@@ -64,7 +64,9 @@ pub fn locate(flag: &str) -> Result<Option<Location>> {
         (_, Some("off")) => {
             fail!("disabling kuberc via KUBERC=off and passing kuberc flag are mutually exclusive")
         }
-        ("", Some("")) => Some(Location { path: paths::in_kube_directory("kuberc"), is_explicit: false }),
+        ("", Some("")) => {
+            Some(Location { path: kubeconfig::in_kube_directory("kuberc"), is_explicit: false })
+        }
         ("", _) => Some(Location { path: variable.into(), is_explicit: true }),
         _ => Some(Location { path: flag.into(), is_explicit: true }),
     })

@@ -1,7 +1,6 @@
 //! What kubectl's own files, kubeconfig and kuberc, have in common: typed decoding and safe rewriting.
 
 pub mod paths;
-pub mod rewrite;
 pub mod schema;
 
 use apimachinery::codec::yaml;

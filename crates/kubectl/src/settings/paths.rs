@@ -26,11 +26,6 @@ pub fn directory_of(file: &Path) -> PathBuf {
     absolute(file.parent().unwrap_or(file))
 }
 
-/// A file in `~/.kube`.
-pub fn in_kube_directory(name: &str) -> PathBuf {
-    Path::new(&std::env::var_os("HOME").unwrap_or_default()).join(".kube").join(name)
-}
-
 /// The entries of `PATH`.
 pub fn search_path() -> Vec<PathBuf> {
     let path = std::env::var_os("PATH").filter(|path| !path.is_empty());

@@ -2,9 +2,8 @@
 
 use jiff::Timestamp;
 use pki::plan::{expires_soon, parse_certificate};
-
-use crate::data_dir::Directory;
-use crate::problems::{Problem, Problems};
+use settings::Directory;
+use settings::problems::{Problem, Problems};
 
 const SUBJECT: &str = "CA certificate";
 
@@ -34,9 +33,9 @@ fn problem(directory: &Directory, ca: &str, now: Timestamp) -> Option<Problem> {
 #[cfg(test)]
 mod tests {
     use pki::issue::CertificateAuthority;
+    use settings::problems::Severity;
 
     use super::*;
-    use crate::problems::Severity;
 
     #[test]
     fn the_last_third_of_an_intermediate_is_a_warning() {

@@ -3,12 +3,11 @@
 use anyhow::Result;
 use client::{Access, Secret};
 use components::certificates::csr::{NodeCertificate, Purpose};
-use components::world::World;
+use process::world::World;
+use settings::data_dir::known_servers::KnownServers;
+use settings::{Directory, Settings};
 
 use super::API_SERVER_NAME;
-use crate::data_dir::Directory;
-use crate::data_dir::known_servers::KnownServers;
-use crate::settings::Settings;
 
 /// A joined node's access to the API server that it uses now.
 pub fn access(directory: &Directory, settings: &Settings, world: &World) -> Result<Access> {

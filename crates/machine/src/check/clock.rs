@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use pki::plan::parse_certificate;
+use settings::Directory;
 
 use super::{Finding, Target};
-use crate::data_dir::Directory;
 
 const SUBJECT: &str = "clock";
 /// The start of 2026, before this program was written: an earlier clock has not been set.

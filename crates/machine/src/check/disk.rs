@@ -4,9 +4,9 @@ use std::path::Path;
 
 use linux::mount::Usage;
 use nix::sys::statvfs::{FsFlags, statvfs};
+use settings::Directory;
 
 use super::Finding;
-use crate::data_dir::Directory;
 
 const MIB: u64 = 1 << 20;
 

@@ -5,8 +5,9 @@ use std::cell::LazyCell;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
+use settings::options::PodNetworkMode;
+
 use super::Finding;
-use crate::settings::options::PodNetworkMode;
 
 struct Feature {
     module: &'static str,

@@ -8,13 +8,12 @@ use anyhow::{Context, Result, ensure};
 use api::core::v1::Node;
 use client::{Client, HttpTransport, ListParams};
 use http_body_util::BodyExt as _;
+use settings::options::Feature;
+use settings::{Directory, Role, Settings};
 
 use super::{ClusterState, Finding, NEEDS_ROOT, Target, pressures};
-use crate::data_dir::Directory;
 use crate::ip::routing;
 use crate::node_address;
-use crate::settings::options::Feature;
-use crate::settings::{Role, Settings};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 const RESTART: &str = "fix the other findings first; then see `corten logs`, and try `corten restart`";

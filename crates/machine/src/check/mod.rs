@@ -17,11 +17,11 @@ mod selinux;
 mod stall;
 
 use api::core::v1::{Node, NodeCondition};
+use settings::data_dir::pid_file;
+use settings::problems::{Problem, Problems, Severity};
+use settings::{Directory, Settings};
 
-use crate::data_dir::{Directory, pid_file};
 use crate::ip::routing;
-use crate::problems::{Problem, Problems, Severity};
-use crate::settings::Settings;
 use crate::{cgroups, container_runtime};
 
 pub use stall::stalled_disk;

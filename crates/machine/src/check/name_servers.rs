@@ -5,9 +5,10 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
+use settings::Settings;
+
 use super::Finding;
 use crate::configs::network::HOST_RESOLV_CONF;
-use crate::settings::Settings;
 
 const SUBJECT: &str = "name servers";
 /// The stub resolver of systemd-resolved, and the file with its upstream servers, which pods get instead.

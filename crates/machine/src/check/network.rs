@@ -1,12 +1,12 @@
 //! Checks ports, CIDRs, routes and proxy variables.
 
 use network::cni::Names;
+use settings::ip::dual_stack::family_name;
+use settings::ip::ranges::{self, Ranges};
+use settings::{Role, SECURE_PORT};
 
 use super::{ClusterState, Finding, NEEDS_ROOT, Target};
-use crate::ip::dual_stack::family_name;
-use crate::ip::ranges::{self, Ranges};
 use crate::ip::routing::{self, Table};
-use crate::settings::{Role, SECURE_PORT};
 
 pub fn examine(target: Target<'_>, table: &Table) -> Vec<Finding> {
     let mut findings = Vec::new();
@@ -144,9 +144,10 @@ fn proxy_finding(ranges: Ranges, variable: impl Fn(&str) -> Option<String>) -> F
 mod tests {
     use std::path::Path;
 
+    use settings::ip::ranges::Range;
+
     use super::*;
     use crate::check::assert_findings;
-    use crate::ip::ranges::Range;
     use crate::ip::routing::Route;
 
     fn table(routes: &[(&str, &str, bool)]) -> Table {

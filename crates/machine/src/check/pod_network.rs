@@ -1,8 +1,9 @@
 //! Says how pods reach other nodes, and which port that needs. A running node reports the failures itself.
 
+use settings::options::PodNetworkMode;
+
 use super::{Finding, Target};
 use crate::configs::network::routes_config;
-use crate::settings::options::PodNetworkMode;
 
 const SUBJECT: &str = "pod network";
 

@@ -210,7 +210,7 @@ mod tests {
                 "error: ctr: not installed; it imports images\n  fix: sudo apk add containerd-ctr",
             ),
         ] {
-            let required = preflight::required(Some(crate::settings::options::ContainerRuntime::Containerd))
+            let required = preflight::required(Some(settings::options::ContainerRuntime::Containerd))
                 .into_iter()
                 .find(|required| required.program == program)
                 .unwrap();

@@ -1,9 +1,9 @@
 //! Checks that SELinux, where it is enabled, can confine containers.
 
 use linux::selinux::{self, ContainerLabels};
+use settings::Settings;
 
 use super::Finding;
-use crate::settings::Settings;
 
 const SUBJECT: &str = "SELinux";
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::problems::Problem;
+use settings::problems::Problem;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const SAMPLES: u32 = 30;

@@ -6,8 +6,7 @@ use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use kinds::cron::Schedule;
-
-use crate::settings::{Settings, backup_retention};
+use settings::{Settings, backup_retention};
 
 #[derive(Clone, Debug)]
 pub struct BackupSchedule {

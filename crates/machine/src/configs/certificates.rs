@@ -4,10 +4,10 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use anyhow::{Result, bail};
 use apimachinery::names;
+use settings::Settings;
+use settings::ip::dual_stack::NodeIps;
 
 use crate::certificates::rotate::CertificateSpec;
-use crate::ip::dual_stack::NodeIps;
-use crate::settings::Settings;
 
 pub fn spec(settings: &Settings) -> Result<CertificateSpec> {
     let (more_names, more_addresses) = subject_alternative_names(&settings.control_plane.tls_san)?;

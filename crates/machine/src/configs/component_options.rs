@@ -3,9 +3,8 @@
 use apimachinery::version::Release;
 use clap::ValueEnum as _;
 use components::{apiserver, component_args, controller_manager, kubelet, proxy, scheduler};
-
-use crate::settings::Settings;
-use crate::settings::options::Feature;
+use settings::Settings;
+use settings::options::Feature;
 
 /// The version of Kubernetes that the user has chosen. The controllers and the scheduler follow the API server.
 pub fn emulated_version(settings: &Settings) -> Option<Release> {

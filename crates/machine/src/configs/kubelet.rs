@@ -8,15 +8,14 @@ use apimachinery::names;
 use apimachinery::quantity::Quantity;
 use components::kubelet::{in_process, reservations, taint};
 use kubelet::config::{Signal, Threshold};
+use settings::error_list::ErrorList;
+use settings::ip::dual_stack::NodeIps;
+use settings::options::CgroupDriver;
+use settings::problems::{Problem, Problems};
+use settings::{Directory, Settings};
 
 use super::component_options;
-use crate::data_dir::Directory;
-use crate::ip::dual_stack::NodeIps;
 use crate::pod_logs;
-use crate::problems::{Problem, Problems};
-use crate::settings::Settings;
-use crate::settings::error_list::ErrorList;
-use crate::settings::options::CgroupDriver;
 
 /// Pods cannot reach the stub resolver of systemd-resolved. As with kubeadm, they get its upstream servers.
 const RESOLVED_STUB: &str = "nameserver 127.0.0.53";

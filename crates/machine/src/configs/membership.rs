@@ -4,14 +4,13 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use anyhow::Result;
+use settings::ip::ranges::Ranges;
+use settings::options::{Feature, PodNetworkMode};
+use settings::peers::{peer_address, peer_url};
+use settings::{Directory, Replication, Settings, stored};
 
 use super::network_pod::NetworkPodConfig;
-use crate::data_dir::Directory;
-use crate::ip::ranges::Ranges;
 use crate::node_address;
-use crate::settings::options::{Feature, PodNetworkMode};
-use crate::settings::peers::{peer_address, peer_url};
-use crate::settings::{Replication, Settings, stored};
 
 /// The store as one of several members.
 #[derive(Clone)]

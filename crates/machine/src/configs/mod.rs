@@ -13,10 +13,9 @@ pub mod traffic;
 
 use anyhow::Result;
 use components::component_args::Component;
+use settings::problems::Problems;
+use settings::{Directory, Settings};
 
-use crate::data_dir::Directory;
-use crate::problems::Problems;
-use crate::settings::Settings;
 use crate::snapshots::{self, Snapshots};
 
 /// Runs `work`, which configures a component for this start, and reports its warnings.

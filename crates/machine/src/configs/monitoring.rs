@@ -4,10 +4,9 @@ use std::net::IpAddr;
 
 use components::component_args::last_value;
 use controllers::built_in_components::Component;
-
-use crate::ip::ranges::Range;
-use crate::settings::options::Feature;
-use crate::settings::{Role, Settings};
+use settings::ip::ranges::Range;
+use settings::options::Feature;
+use settings::{Role, Settings};
 
 #[derive(Clone, Debug)]
 pub struct MonitoringConfig {
@@ -69,7 +68,7 @@ mod tests {
 
     #[test]
     fn ports_keep_to_the_bind_address_and_to_the_components_that_run() {
-        let mut settings = crate::settings::example();
+        let mut settings = settings::example();
         settings.secondary_address = Some("2001:db8::1".parse().unwrap());
         let config = MonitoringConfig::of(&settings);
         assert!(config.node_ips.len() == 2 && config.components.contains(&Component::Scheduler));

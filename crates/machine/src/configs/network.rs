@@ -5,12 +5,11 @@ use std::path::PathBuf;
 
 use network::status::{Failure, Part};
 use network::{cni, firewall, routes};
+use settings::ip::ranges::Ranges;
+use settings::options::{Feature, PodNetworkMode};
+use settings::problems::Problem;
+use settings::{Directory, Settings};
 
-use crate::data_dir::Directory;
-use crate::ip::ranges::Ranges;
-use crate::problems::Problem;
-use crate::settings::Settings;
-use crate::settings::options::{Feature, PodNetworkMode};
 use crate::test_node::goes_without_bridge_netfilter;
 
 pub const HOST_RESOLV_CONF: &str = "/etc/resolv.conf";

@@ -1,10 +1,9 @@
 //! The configuration of the built-in pod network as a pod, for the nodes that have joined with kubeadm.
 
 use serde::{Deserialize, Serialize};
-
-use crate::ip::ranges::Ranges;
-use crate::settings::Settings;
-use crate::settings::options::{Feature, PodNetworkMode};
+use settings::Settings;
+use settings::ip::ranges::Ranges;
+use settings::options::{Feature, PodNetworkMode};
 
 /// The node's directory for address leases, the WireGuard key and the last configuration. The names of its
 /// interfaces and tables derive from it.

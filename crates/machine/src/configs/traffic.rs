@@ -13,10 +13,9 @@ use network::load_balancer::Pool;
 use network::routes::Mode;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
-
-use crate::ip::dual_stack::family_name;
-use crate::settings::Settings;
-use crate::settings::error_list::ErrorList;
+use settings::Settings;
+use settings::error_list::ErrorList;
+use settings::ip::dual_stack::family_name;
 
 /// Finds the errors in the settings that [`start`] reads.
 pub(crate) fn validate(settings: &Settings) -> Result<()> {
@@ -93,7 +92,7 @@ pub fn reserved_ports(settings: &Settings) -> BTreeMap<TransportPort, &'static s
         (Udp(546), "the machine's DHCP client"),
         (Tcp(settings.secure_port), "the API server"),
         (Tcp(settings.kubelet_port), "the kubelet"),
-        (Tcp(crate::settings::peers::peer_address(settings).port()), "the store"),
+        (Tcp(settings::peers::peer_address(settings).port()), "the store"),
     ]);
     let tunnels = [Mode::Vxlan, Mode::WireGuard].into_iter().filter_map(Mode::port);
     ports.extend(tunnels.map(|port| (Udp(port), "the pod network's tunnel")));

@@ -4,13 +4,12 @@ use std::path::PathBuf;
 
 use anyhow::{Result, bail};
 use image_store::Snapshotter;
+use settings::options::NodeOptions;
+use settings::problems::Problem;
+use settings::{Directory, Settings};
 
 use super::config::drop_in_files;
 use super::{choice, handlers, registries};
-use crate::data_dir::Directory;
-use crate::problems::Problem;
-use crate::settings::Settings;
-use crate::settings::options::NodeOptions;
 use crate::{preflight, test_node};
 
 /// The hidden command that runs the monitor.
@@ -20,7 +19,7 @@ pub const CDI_DIRECTORIES: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
 
 pub fn monitor_command() -> runtime::MonitorCommand {
     runtime::MonitorCommand {
-        program: components::environment::own_program(),
+        program: process::environment::own_program(),
         args: vec![MONITOR_COMMAND.into()],
         ping_interval: std::time::Duration::from_secs(10),
     }

@@ -1,9 +1,9 @@
 //! Which container runtime a node uses.
 
+use settings::options::{ContainerRuntime, NodeOptions};
+use settings::{Directory, Settings};
+
 use super::config::{drop_in_files, given};
-use crate::data_dir::Directory;
-use crate::settings::Settings;
-use crate::settings::options::{ContainerRuntime, NodeOptions};
 
 /// The runtime of a new node without `--runtime`: containerd if anything is set up for it, or needs it.
 pub fn default_for_new_node(directory: &Directory, node: &NodeOptions) -> ContainerRuntime {
@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     fn a_node_keeps_containerd_until_it_is_reconfigured() {
-        let kept = crate::settings::example();
+        let kept = settings::example();
         let directory = Directory::new("/nowhere".as_ref()).unwrap();
         for (runtime, endpoint, expect) in [
             (None, None, Some(ContainerRuntime::Containerd)),

@@ -6,13 +6,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use cri::containerd::{Config, DropIn, Hosts, Runtime, snapshotter};
+use settings::options::NodeOptions;
+use settings::problems::Problem;
+use settings::{Directory, Settings};
 
 use super::{PAUSE, handlers, registries};
-use crate::data_dir::Directory;
 use crate::preflight;
-use crate::problems::Problem;
-use crate::settings::Settings;
-use crate::settings::options::NodeOptions;
 
 /// Drop-ins for the default data directory. Those in the data directory are merged after them.
 const SYSTEM_DROP_INS: &str = "/etc/corten/containerd.d";
@@ -146,7 +145,7 @@ pub(crate) fn drop_in_files(directory: &Directory) -> Result<Vec<PathBuf>> {
 fn read_drop_ins(directory: &Directory) -> Result<Vec<DropIn>> {
     drop_in_files(directory)?
         .iter()
-        .map(|file| Ok(DropIn::parse(file, components::text::read(file)?)?))
+        .map(|file| Ok(DropIn::parse(file, process::text::read(file)?)?))
         .collect()
 }
 

@@ -1,13 +1,12 @@
 //! The settings that do not apply to the runtime of `--container-runtime-endpoint`.
 
 use anyhow::{Result, bail};
+use settings::options::NodeOptions;
+use settings::problems::Problem;
+use settings::{Directory, Settings};
 
 use super::config::{drop_in_files, given};
 use super::registries;
-use crate::data_dir::Directory;
-use crate::problems::Problem;
-use crate::settings::Settings;
-use crate::settings::options::NodeOptions;
 
 pub fn refuse_containerd_flags(node: &NodeOptions) -> Result<()> {
     for (flag, is_given) in [

@@ -4,14 +4,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
+use settings::options::NodeOptions;
+use settings::runtime_handlers::{GVISOR, WELL_KNOWN};
 
 use super::config::given;
-use crate::settings::options::NodeOptions;
-
-/// The handlers that are looked for on `PATH`, with k3s's names, and their programs.
-pub const WELL_KNOWN: [(&str, &str); 3] =
-    [("crun", "crun"), ("nvidia", "nvidia-container-runtime"), ("runsc", GVISOR)];
-const GVISOR: &str = "runsc";
 
 /// The programs of this node's handlers, by name.
 pub fn find(node: &NodeOptions) -> Result<BTreeMap<String, PathBuf>> {

@@ -8,11 +8,9 @@ pub mod handlers;
 pub mod registries;
 
 use anyhow::Result;
-
-use crate::data_dir::Directory;
-use crate::problems::Problem;
-use crate::settings::Settings;
-use crate::settings::options::{ContainerRuntime, NodeOptions};
+use settings::options::{ContainerRuntime, NodeOptions};
+use settings::problems::Problem;
+use settings::{Directory, Settings};
 
 pub use choice::{default_for_new_node, expected};
 pub use config::{pause_image, teardown_configs};

@@ -1,6 +1,4 @@
-//! IP families, CIDRs and routes.
+//! This machine's IP addresses and routes.
 
-pub mod dual_stack;
 pub mod node_ips;
-pub mod ranges;
 pub mod routing;

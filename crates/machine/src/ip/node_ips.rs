@@ -4,9 +4,8 @@ use std::net::IpAddr;
 
 use anyhow::{Context, Result, bail, ensure};
 use linux::sysctl;
-
-use super::dual_stack::{NodeIps, family_name};
-use super::ranges::Ranges;
+use settings::ip::dual_stack::{NodeIps, family_name};
+use settings::ip::ranges::Ranges;
 
 /// Puts the address of the cluster's primary family first. `detect` is asked for the machine's address in a
 /// family that `given` lacks, with whether that is IPv4. Only the secondary family may stay without one.
@@ -61,8 +60,9 @@ pub(crate) fn check_kernel(ranges: Ranges) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use settings::ip::ranges::plan;
+
     use super::*;
-    use crate::ip::ranges::plan;
 
     #[test]
     fn node_ips_follow_the_clusters_families() {

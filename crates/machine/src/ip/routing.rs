@@ -3,8 +3,7 @@
 use std::net::{IpAddr, Ipv6Addr};
 
 use network::cni::Names;
-
-use super::ranges::{Range, Ranges};
+use settings::ip::ranges::{Range, Ranges};
 
 pub struct Route {
     pub range: Range,
@@ -134,7 +133,7 @@ mod tests {
 
     #[test]
     fn a_range_that_another_cluster_has_too_is_reported() {
-        let ranges = crate::ip::ranges::plan(None, None, &[]).unwrap();
+        let ranges = settings::ip::ranges::plan(None, None, &[]).unwrap();
         let [own, other] = ["/d", "/other"].map(|root| network::cni::names(std::path::Path::new(root)));
         for (range, interface, expect) in [
             ("10.244.0.0/24", other.bridge.as_str(), true),

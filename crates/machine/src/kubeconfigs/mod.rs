@@ -1,24 +1,22 @@
 //! Keeps the administrator's credentials up to date in `admin.conf`, in the file of `--write-kubeconfig`, and in
-//! a copy in `~/.kube/config`. Each file is [merged](merge), never overwritten.
+//! a copy in `~/.kube/config`. Each file is [merged](kubeconfig::merge), never overwritten.
 
-mod file;
-mod merge;
 mod permissions;
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, anyhow};
-use kubeadm::kubeconfig;
-use kubectl::FileLock;
+use anyhow::{Context, Result};
+use kubeconfig::file;
+use kubeconfig::merge::{Credentials, Target};
+use kubeconfig::replace::FileLock;
+use settings::problems::{Problem, Problems};
+use settings::{Directory, Settings};
 use tree::Value;
 
 use crate::admin_kubeconfig;
 use crate::certificates::rotate::Bundle;
-use crate::data_dir::Directory;
-use crate::problems::{Problem, Problems};
-use crate::settings::Settings;
-use merge::{Credentials, Target};
+
 pub use permissions::Permissions;
 
 const SUBJECT: &str = "kubeconfig";
@@ -51,9 +49,8 @@ impl Kubeconfigs {
     /// Does nothing unless a certificate has changed, or the last attempt has failed.
     pub fn write(&mut self, bundle: &Bundle) -> Result<()> {
         let (name, authority) = (&self.name, &bundle.authority.certificate);
-        let text = kubeconfig::render(name, &self.server, authority, name, &bundle.admin);
-        let own =
-            Credentials::from_document(&admin_kubeconfig::parse(text.as_bytes())?, name, self.server.clone());
+        let text = kubeconfig::render::with_certificate(name, &self.server, authority, name, &bundle.admin);
+        let own = Credentials::from_document(&kubeconfig::parse(text.as_bytes())?, name, self.server.clone());
         self.write_credentials(own.context("encoding the administrator's certificate")?)
     }
 
@@ -91,7 +88,7 @@ fn update(path: &Path, own: &Credentials, target: Target, requested: Permissions
     // A lock that is still held after the wait is left from a crash.
     let _lock = FileLock::acquire(path).ok();
     let (file, mut about) = file::follow_links(path)?;
-    let before = match about.as_ref().map(|_| admin_kubeconfig::read(&file)).transpose() {
+    let before = match about.as_ref().map(|_| kubeconfig::read(&file)).transpose() {
         // Corten's own commands need a working `admin.conf`.
         Err(error) if target == Target::Own => {
             file::set_aside(&file, &format!("{error:#}"))?;
@@ -120,18 +117,6 @@ fn update(path: &Path, own: &Credentials, target: Target, requested: Permissions
     }))
 }
 
-/// Changes a user's kubeconfig, which is created if `change` adds something to it. Returns the path of a copy of the
-/// old text, if that had comments.
-pub fn edit(path: &Path, change: impl FnOnce(&mut Value) -> Result<()>) -> Result<Option<PathBuf>> {
-    // A lock that is still held after the wait is left from a crash.
-    let _lock = FileLock::acquire(path).ok();
-    let (file, about) = file::follow_links(path)?;
-    let before = about.map(|_| admin_kubeconfig::read(&file)).transpose()?.unwrap_or_default();
-    let mut after = before.clone();
-    change(&mut after)?;
-    if after == before { Ok(None) } else { file::rewrite(&file, &before, &after) }
-}
-
 /// Updates the cluster's entries in the user's own `copy`, after a renewal or a purge. `source` is
 /// `admin.conf`. Returns whether the copy has changed.
 pub fn refresh_copy(copy: &Path, source: &Path, name: &str, server: String) -> Result<bool> {
@@ -140,17 +125,16 @@ pub fn refresh_copy(copy: &Path, source: &Path, name: &str, server: String) -> R
         return Ok(false);
     }
     // Most users may not read the source, and kubectl itself reports a broken copy.
-    let own =
-        admin_kubeconfig::read(source).ok().and_then(|it| Credentials::from_document(&it, name, server));
+    let own = kubeconfig::read(source).ok().and_then(|it| Credentials::from_document(&it, name, server));
     let Some(own) = own else { return Ok(false) };
     let renewal = || {
-        let before = admin_kubeconfig::read(copy).ok()?;
+        let before = kubeconfig::read(copy).ok()?;
         own.renewed(&before).map(|after| (before, after))
     };
     if renewal().is_none() {
         return Ok(false);
     }
-    let _lock = FileLock::acquire(copy).map_err(|error| anyhow!("{error}"))?;
+    let _lock = FileLock::acquire(copy)?;
     let Some((before, after)) = renewal() else { return Ok(false) };
     file::rewrite(copy, &before, &after).map(|_| true)
 }
@@ -159,11 +143,24 @@ pub fn refresh_copy(copy: &Path, source: &Path, name: &str, server: String) -> R
 mod tests {
     use std::os::unix::fs::{PermissionsExt as _, symlink};
 
-    use super::merge::tests::{issue, new_authority};
+    use pki::issue::{CertificateAuthority, Subject};
+
     use super::permissions::tests::permissions;
     use super::*;
 
     const OFFICE: &str = "users: [{name: office, user: {token: only-copy}}]\n";
+
+    fn new_authority() -> CertificateAuthority {
+        CertificateAuthority::new("kubernetes", None, jiff::Timestamp::now()).unwrap()
+    }
+
+    fn issue(ca: &CertificateAuthority) -> Credentials {
+        let (name, server) = ("corten-a", "https://127.0.0.1:6443");
+        let pair =
+            ca.sign_for(&Subject::client("kubernetes-admin", &[]), jiff::Timestamp::now(), 3600).unwrap();
+        let text = kubeconfig::render::with_certificate(name, server, &ca.pair.certificate, name, &pair);
+        Credentials::from_document(&kubeconfig::parse(text.as_bytes()).unwrap(), name, server.into()).unwrap()
+    }
 
     /// `admin.conf`, and the user's file `config` beside it.
     fn files(root: &Path, permissions: Permissions) -> Kubeconfigs {
@@ -194,7 +191,7 @@ mod tests {
             files.write_credentials(own.clone()).unwrap();
             for (name, expect) in [("admin.conf", 0o600), ("config", 0o664)] {
                 let path = root.path().join(name);
-                assert_eq!(own.renewed(&admin_kubeconfig::read(&path).unwrap()), None);
+                assert_eq!(own.renewed(&kubeconfig::read(&path).unwrap()), None);
                 assert_eq!(mode(&path), expect);
             }
         }

@@ -5,13 +5,12 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use kubeconfig::file::PRIVATE;
+use settings::Directory;
+use settings::options::ControlPlaneOptions;
+use settings::problems::Problem;
 
 use super::SUBJECT;
-use crate::data_dir::Directory;
-use crate::problems::Problem;
-use crate::settings::options::ControlPlaneOptions;
-
-pub(super) const PRIVATE: u32 = 0o600;
 
 /// What `--write-kubeconfig-mode` and `--write-kubeconfig-group` ask for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -10,16 +10,16 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use linux::netlink::{Route, RouteWatch};
+use settings::ip::dual_stack::NodeIps;
+use settings::ip::ranges::{Range, Ranges};
+use settings::k3s_options::K3sNodeOptions;
+use settings::problems::Problem;
+use settings::{Directory, Role, Settings};
 
-use crate::data_dir::Directory;
-use crate::ip::dual_stack::NodeIps;
-use crate::ip::ranges::{Range, Ranges};
 use crate::ip::routing;
-use crate::problems::Problem;
-use crate::settings::k3s_options::K3sNodeOptions;
-use crate::settings::{Role, Settings};
 use interfaces::LocalAddress;
 use plan::AddressState;
+
 pub use plan::is_nat_guest;
 
 /// How long an address may be absent, as during a DHCP renewal, before the node IP changes.
@@ -193,7 +193,7 @@ mod tests {
 
     #[test]
     fn routes_to_other_nodes_cause_no_check_of_the_address() {
-        let ranges = crate::ip::ranges::plan(None, None, &[]).unwrap();
+        let ranges = settings::ip::ranges::plan(None, None, &[]).unwrap();
         for (destination, gateway, expected) in [
             ("10.244.7.0/24", Some("192.0.2.7"), true),
             ("10.244.0.0/24", None, false),

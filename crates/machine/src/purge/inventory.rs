@@ -5,12 +5,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use kubelet::local_path::Locations;
+use settings::data_dir::kept::entries;
+use settings::{Directory, Role, Settings, stored};
 
 use super::Scope;
 use super::policies::Policies;
-use crate::data_dir::Directory;
-use crate::data_dir::kept::entries;
-use crate::settings::{Role, Settings, stored};
 use crate::snapshots;
 
 /// The entries that a purge sets aside if they have content.

@@ -13,15 +13,16 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use components::world::World;
+use process::world::World;
+use settings::data_dir::contents;
+use settings::data_dir::kept::{KeptFolder, entries};
+use settings::{Directory, Settings};
 
-use crate::data_dir::kept::{KeptFolder, entries};
-use crate::data_dir::{Directory, contents};
-use crate::settings::Settings;
 use crate::{kubelet_root, pod_logs};
 use inventory::{Action, Item};
-pub use policies::FORMER_PATH;
 use policies::Policies;
+
+pub use policies::FORMER_PATH;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {

@@ -9,13 +9,13 @@ use anyhow::{Context, Result};
 use api::core::v1::PersistentVolume;
 use client::{Client, HttpTransport, ListParams};
 use components::datastore;
-use components::world::World;
 use kinds::volume_binding::PROVISIONER_FINALIZER;
+use process::world::World;
+use settings::data_dir::pid_file;
+use settings::{Directory, Role, Settings};
 
 use crate::admin_kubeconfig;
 use crate::certificates::worker;
-use crate::data_dir::{Directory, pid_file};
-use crate::settings::{Role, Settings};
 
 /// On a PersistentVolume: the path that it had before `corten import`.
 pub const FORMER_PATH: &str = "corten.dev/imported-from";

@@ -3,11 +3,11 @@ use std::fs;
 use api::core::v1::PersistentVolume;
 use kinds::volume_binding::PROVISIONER_FINALIZER;
 use kubelet::local_path::Locations;
+use settings::data_dir::pid_file;
+use settings::example as settings;
 use tree::json;
 
 use super::*;
-use crate::data_dir::pid_file;
-use crate::settings::example as settings;
 use crate::snapshots;
 
 fn purge(directory: &Directory) -> Result<()> {

@@ -9,12 +9,12 @@ use anyhow::{Context, Result, anyhow, bail};
 use clap::builder::Resettable;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches as _};
+use settings::config_file::{self, Contents, Entry, Value};
+use settings::error_list::ErrorList;
+use settings::{K3sKey, k3s_key, s3_secrets};
 
 use super::data_dir_flag::DataDirFlag;
 use super::{k3s_flags, up_flags};
-use crate::settings::config_file::{self, Contents, Entry, Value};
-use crate::settings::error_list::ErrorList;
-use crate::settings::{K3sKey, k3s_key, s3_secrets};
 
 /// Flags that cannot be keys of the configuration file.
 pub const NOT_KEYS: [&str; 3] = ["config", "reset", "help"];

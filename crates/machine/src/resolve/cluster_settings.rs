@@ -4,13 +4,13 @@
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::{Command, FromArgMatches as _};
+use settings::config_file::{Entry, Value};
+use settings::saved_settings::{self, FIXED};
+use settings::{ClusterSettings, Settings, s3_secrets};
 
 use super::arguments::{self, NOT_KEYS, Setting, Source};
 use super::join_flags;
 use super::up_flags::Flags;
-use crate::settings::config_file::{Entry, Value};
-use crate::settings::saved_settings::{self, FIXED};
-use crate::settings::{ClusterSettings, Settings, s3_secrets};
 
 /// The flags of `up`, and those of a worker.
 struct Keys {
@@ -143,8 +143,9 @@ pub fn effective(settings: &Settings) -> ClusterSettings {
 mod tests {
     use std::ffi::OsString;
 
+    use settings::data_dir::learned::Learned;
+
     use super::*;
-    use crate::data_dir::learned::Learned;
     use crate::resolve::resolve;
 
     fn words(line: &str) -> Vec<String> {

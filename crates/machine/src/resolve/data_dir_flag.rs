@@ -4,10 +4,9 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use clap::Args;
+use settings::{Directory, config_file};
 
-use crate::data_dir::Directory;
 use crate::service::Service;
-use crate::settings::config_file;
 
 /// The flag that selects a cluster by its data directory.
 #[derive(Args, Clone, Debug, Default)]

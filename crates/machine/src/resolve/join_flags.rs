@@ -4,17 +4,17 @@ use std::ffi::OsString;
 
 use anyhow::Result;
 use clap::{ArgMatches, Args, Command, FromArgMatches as _};
-use components::flags::eviction::EvictionFlags;
+use settings::Role;
+use settings::eviction_flags::EvictionFlags;
+use settings::ip::dual_stack::NodeIps;
+use settings::options::NodeOptions;
+use settings::tokens::Token;
 
 use super::arguments::{self, Setting, Source, Sources};
 use super::data_dir_flag::DataDirFlag;
 use super::join_options::JoinOptions;
 use super::other_errors;
 use super::up_flags::{self, RuntimeFlags, SETTINGS_HELP, StartFlags};
-use crate::ip::dual_stack::NodeIps;
-use crate::settings::Role;
-use crate::settings::options::NodeOptions;
-use crate::settings::tokens::Token;
 
 pub const ABOUT: &str = "Join this machine to a cluster, also again after it was removed";
 
@@ -118,9 +118,10 @@ impl Flags {
 
 #[cfg(test)]
 mod tests {
+    use settings::{Replication, example};
+
     use super::*;
     use crate::resolve::joining::{Joining, check_agreement, check_store};
-    use crate::settings::{Replication, example};
 
     fn parse(root: &std::path::Path, file: &str, line: &str) -> Result<up_flags::Flags> {
         std::fs::write(root.join("c.yaml"), file).unwrap();

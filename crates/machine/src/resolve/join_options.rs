@@ -6,16 +6,15 @@ use std::path::Path;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use clap::builder::FalseyValueParser;
+use settings::error_list::ErrorList;
+use settings::s3_secrets::Secret;
+use settings::tokens::{AGENT_TOKEN_VARIABLE, MAX_BYTES, TOKEN_VARIABLE, Token, Tokens};
+use settings::{Directory, Role, Settings};
 
 use super::arguments::{self, Source, Sources};
 use super::joining::with_place;
 use super::up_flags::Flags;
 use super::{join_flags, other_errors};
-use crate::data_dir::Directory;
-use crate::settings::error_list::ErrorList;
-use crate::settings::s3_secrets::Secret;
-use crate::settings::tokens::{AGENT_TOKEN_VARIABLE, MAX_BYTES, TOKEN_VARIABLE, Token, Tokens};
-use crate::settings::{Role, Settings};
 
 #[derive(Args, Clone, Debug, Default)]
 pub struct JoinOptions {
@@ -54,7 +53,7 @@ fn read_file(path: &Path) -> Result<Secret> {
         let mut bytes = Vec::new();
         // Room for UTF-16 and for white space. A longer token is refused when it is parsed.
         std::fs::File::open(path)?.take(16 * MAX_BYTES as u64).read_to_end(&mut bytes)?;
-        let text = components::text::decode(&bytes)?.trim().to_owned();
+        let text = process::text::decode(&bytes)?.trim().to_owned();
         ensure!(!text.is_empty(), "it is empty");
         Ok(text.into())
     };
@@ -254,9 +253,10 @@ pub(super) fn tokens(settings: &Settings, flags: &Flags) -> Result<Tokens> {
 mod tests {
     use std::ffi::OsString;
 
+    use settings::{Replication, example, saved_settings, stored};
+
     use super::*;
     use crate::resolve::{cluster_settings, resolve};
-    use crate::settings::{Replication, example, saved_settings, stored};
 
     struct Machine(tempfile::TempDir);
 

@@ -3,12 +3,12 @@
 use std::fmt::Display;
 
 use anyhow::{Result, bail};
+use settings::ip::ranges::Ranges;
+use settings::options::{ControlPlaneOptions, NodeOptions, PodNetworkMode};
+use settings::{Replication, Settings};
 
 use super::arguments::Source;
 use super::up_flags::Flags;
-use crate::ip::ranges::Ranges;
-use crate::settings::options::{ControlPlaneOptions, NodeOptions, PodNetworkMode};
-use crate::settings::{Replication, Settings};
 
 #[derive(Clone, Debug)]
 pub enum Joining {
@@ -43,7 +43,7 @@ impl Joining {
 
 /// Refuses an external etcd for a server that joins.
 pub fn check_store(flags: &Flags) -> Result<()> {
-    if flags.etcd.mirror().is_some() {
+    if flags.etcd.is_external() {
         let key = with_place(flags, "etcd-servers");
         bail!("{key}: a server that joins replicates the built-in store; remove this setting");
     }

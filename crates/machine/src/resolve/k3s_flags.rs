@@ -2,9 +2,8 @@
 
 use anyhow::{Result, bail};
 use clap::{Arg, ArgAction, Command};
-
-use crate::settings::k3s_keys::{ALIASES, RULES};
-use crate::settings::{K3sKey, config_file, k3s_value};
+use settings::k3s_keys::{ALIASES, RULES};
+use settings::{K3sKey, config_file, k3s_value};
 
 /// In k3s these take a list, with one item for each IP family. Corten's flags have a comma between them.
 const ONE_FOR_EACH_FAMILY: [&str; 5] =

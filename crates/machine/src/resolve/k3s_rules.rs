@@ -3,16 +3,15 @@
 use std::net::IpAddr;
 
 use anyhow::{Context, Result, bail, ensure};
-use components::flags::etcd::EtcdFlags;
+use components::datastore::mirror_config;
+use settings::error_list::ErrorList;
+use settings::ip::ranges::{Cidrs, Range, Ranges};
+use settings::k3s_keys::{ONLY_ETCD, is_other_database};
+use settings::options::PodNetworkMode;
+use settings::{Directory, Role, Settings};
 
 use super::network_mode::is_reachable;
 use super::up_flags::Flags;
-use crate::data_dir::Directory;
-use crate::ip::ranges::{Cidrs, Range, Ranges};
-use crate::settings::error_list::ErrorList;
-use crate::settings::k3s_keys::{ONLY_ETCD, is_other_database};
-use crate::settings::options::PodNetworkMode;
-use crate::settings::{Role, Settings};
 use crate::{cgroups, encryption_file, node_address};
 
 pub(super) fn validate(
@@ -127,7 +126,7 @@ fn check_agent(
 }
 
 fn check_store(directory: &Directory, settings: &Settings) -> Result<()> {
-    let Some(etcd) = settings.etcd.as_ref().and_then(EtcdFlags::mirror) else { return Ok(()) };
+    let Some(etcd) = settings.etcd.as_ref().and_then(mirror_config) else { return Ok(()) };
     // Not quoted: such a URL has a password.
     ensure!(
         !etcd.client.endpoints.iter().any(|url| is_other_database(url)),

@@ -4,15 +4,15 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use anyhow::Result;
-use components::world::World;
+use process::world::World;
+use settings::k3s_keys::{ALIASES, RULES, Rule};
+use settings::options::{Feature, PodNetworkMode};
+use settings::{K3sKey, Settings, k3s_key, k3s_value, stored};
 use tempfile::TempDir;
 
 use super::up_flags::Flags;
 use crate::configs::{certificates, component_options};
 use crate::encryption_file;
-use crate::settings::k3s_keys::{ALIASES, RULES, Rule};
-use crate::settings::options::{Feature, PodNetworkMode};
-use crate::settings::{K3sKey, Settings, k3s_key, k3s_value, stored};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Verdict {
@@ -352,7 +352,7 @@ fn switches_add_to_the_list_of_disabled_features_and_follow_their_file() {
     let machine = Machine::new();
     let on = |file: &str, flags: &[&str]| {
         let settings = machine.start(file, flags).unwrap();
-        let directory = crate::Directory::new(machine.0.path()).unwrap();
+        let directory = settings::Directory::new(machine.0.path()).unwrap();
         let has_snapshots = crate::snapshots::Snapshots::new(&directory, &settings).unwrap().is_some();
         (
             [Feature::Ingress, Feature::KubeProxy, Feature::NetworkPolicy].map(|it| settings.is_enabled(it)),

@@ -4,15 +4,14 @@
 use std::path::Path;
 
 use anyhow::Result;
+use settings::data_dir::node_conf::JoinedNode;
+use settings::options::{ContainerRuntime, Feature, PodNetworkMode};
+use settings::{Directory, Replication, Role, Settings, saved_settings, stored};
 use tempfile::TempDir;
 
 use super::joining::Joining;
 use super::up_flags::Flags;
 use super::{resolve, save_if_changed};
-use crate::data_dir::Directory;
-use crate::data_dir::node_conf::JoinedNode;
-use crate::settings::options::{ContainerRuntime, Feature, PodNetworkMode};
-use crate::settings::{Replication, Role, Settings, saved_settings, stored};
 
 const LATER_FEATURES: [Feature; 3] = [Feature::Manifests, Feature::Ingress, Feature::LoadBalancer];
 

@@ -23,15 +23,16 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use components::flags::etcd::EtcdFlags;
-use components::flags::eviction::EvictionFlags;
+use settings::data_dir::missing_data;
+use settings::error_list::ErrorList;
+use settings::etcd_flags::EtcdFlags;
+use settings::eviction_flags::EvictionFlags;
+use settings::ip::ranges;
+use settings::options::{ControlPlaneOptions, Feature};
+use settings::{Directory, Role, Settings, default_domain, peers, saved_settings};
 
 use crate::cluster_record::ClusterRecord;
-use crate::data_dir::{Directory, missing_data};
-use crate::ip::{node_ips, ranges, routing};
-use crate::settings::error_list::ErrorList;
-use crate::settings::options::{ControlPlaneOptions, Feature};
-use crate::settings::{Role, Settings, default_domain, peers, saved_settings};
+use crate::ip::{node_ips, routing};
 use crate::{encryption_file, node_address};
 use arguments::Source;
 use joining::Joining;
@@ -361,7 +362,7 @@ fn try_writing(file: &Path) -> std::io::Result<()> {
 /// The external etcd, if any. An empty `--etcd-servers` returns to the built-in store.
 fn etcd(flags: &Flags, kept: Option<EtcdFlags>) -> Result<Option<EtcdFlags>> {
     let given = flags.etcd.for_saving()?;
-    Ok(given.or(kept).filter(|etcd| etcd.mirror().is_some()))
+    Ok(given.or(kept).filter(EtcdFlags::is_external))
 }
 
 /// The path of the EncryptionConfiguration. It is parsed here, so that an invalid one is not saved.
@@ -369,7 +370,7 @@ fn encryption(flags: &Flags, kept: Option<PathBuf>) -> Result<Option<PathBuf>> {
     let Some(given) = &flags.encryption_provider_config else { return Ok(kept) };
     let check = || {
         let file = std::path::absolute(given)?;
-        let text = components::text::read(&file)?;
+        let text = process::text::read(&file)?;
         apiserver::encryption::configuration::read(&text).map(|_| file).map_err(anyhow::Error::msg)
     };
     (!given.is_empty())
@@ -381,7 +382,7 @@ fn encryption(flags: &Flags, kept: Option<PathBuf>) -> Result<Option<PathBuf>> {
 /// The eviction flags. They are validated here, so that invalid ones are not saved.
 fn eviction(flags: &Flags, kept: EvictionFlags) -> Result<EvictionFlags> {
     let all = flags.eviction.clone().or(kept);
-    all.merge_into(&mut Default::default())?;
+    components::flags::eviction::merge_into(&all, &mut Default::default())?;
     Ok(all)
 }
 
@@ -493,13 +494,12 @@ mod tests {
         ] {
             all.extend(serde_json::from_slice::<serde_json::Map<_, _>>(sample).unwrap());
         }
-        let settings = crate::settings::stored::decode(&all.into()).unwrap();
+        let settings = settings::stored::decode(&all.into()).unwrap();
         for key in flags.get_arguments().filter_map(|flag| flag.get_long()) {
             if arguments::find(&arguments::command::<join_options::JoinOptions>("join"), key).is_some() {
                 continue;
             }
-            if ["debug", "detach", "reset", "v"].contains(&key) || crate::settings::s3_secrets::is_secret(key)
-            {
+            if ["debug", "detach", "reset", "v"].contains(&key) || settings::s3_secrets::is_secret(key) {
                 continue;
             }
             assert!(saved_settings::values(&settings, key).is_some(), "{key} is not in the golden sample");

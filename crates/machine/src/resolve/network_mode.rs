@@ -3,12 +3,11 @@
 use std::net::IpAddr;
 
 use anyhow::{Result, bail, ensure};
+use settings::ip::dual_stack::NodeIps;
+use settings::options::{NodeOptions, PodNetworkMode};
+use settings::{Directory, Settings};
 
 use crate::cgroups::has_cgroups;
-use crate::data_dir::Directory;
-use crate::ip::dual_stack::NodeIps;
-use crate::settings::Settings;
-use crate::settings::options::{NodeOptions, PodNetworkMode};
 
 /// Whether the change replaces the CNI plugin. Only the plugin that has connected a pod can disconnect it.
 pub fn replaces_plugin(from: PodNetworkMode, to: PodNetworkMode) -> bool {

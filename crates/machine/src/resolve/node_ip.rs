@@ -1,13 +1,12 @@
 //! Resolves the node IPs of a start: applies `--node-ip`, and follows the machine to a new address.
 
 use anyhow::{Result, bail};
+use settings::ip::dual_stack::NodeIps;
+use settings::{Directory, Role, Settings};
 
 use super::up_flags::Flags;
-use crate::data_dir::Directory;
-use crate::ip::dual_stack::NodeIps;
 use crate::ip::node_ips;
 use crate::node_address;
-use crate::settings::{Role, Settings};
 
 /// `settings` have the node IPs of the last start, unless this `is_first`.
 pub fn resolve(

@@ -1,11 +1,11 @@
 //! Finds the further errors of a start whose settings could not even be put together.
 
+use settings::error_list::ErrorList;
+use settings::ip::ranges;
+use settings::{Directory, Settings, saved_settings};
+
 use super::up_flags::Flags;
 use super::{encryption, eviction, join_options, k3s_rules, mirrors, network_mode, node_name, validation};
-use crate::data_dir::Directory;
-use crate::ip::ranges;
-use crate::settings::error_list::ErrorList;
-use crate::settings::{Settings, saved_settings};
 
 /// Ends the parsing of `flags`. With errors, the other keys are checked too, so that theirs do not wait for the
 /// next round.

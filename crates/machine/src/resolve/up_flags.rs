@@ -6,21 +6,21 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::{Args, FromArgMatches as _};
-use components::flags::etcd::EtcdFlags;
-use components::flags::eviction::EvictionFlags;
+use settings::config_file::boolean;
+use settings::etcd_flags::EtcdFlags;
+use settings::eviction_flags::EvictionFlags;
+use settings::ip::dual_stack::NodeIps;
+use settings::ip::ranges::Cidrs;
+use settings::k3s_options::K3sServerOptions;
+use settings::options::{ControlPlaneOptions, NodeOptions};
+use settings::s3_options::S3Options;
+use settings::{ClusterSettings, Settings};
 
 use super::arguments::{self, Sources};
 use super::data_dir_flag::DataDirFlag;
 use super::join_options::JoinOptions;
 use super::joining::Joining;
 use super::other_errors;
-use crate::ip::dual_stack::NodeIps;
-use crate::ip::ranges::Cidrs;
-use crate::settings::config_file::boolean;
-use crate::settings::k3s_options::K3sServerOptions;
-use crate::settings::options::{ControlPlaneOptions, NodeOptions};
-use crate::settings::s3_options::S3Options;
-use crate::settings::{ClusterSettings, Settings};
 
 /// Set in the environment when the process re-executes itself for a new node IP.
 pub const MOVED: &str = "CORTEN_MOVED";
@@ -122,7 +122,7 @@ pub struct Flags {
     #[command(flatten, next_help_heading = "Datastore")]
     pub etcd: EtcdFlags,
     /// When to take snapshots, in cron syntax; empty for never [default: "0 */12 * * *"]
-    #[arg(long, value_name = "SCHEDULE", value_parser = crate::settings::options::schedule, alias = "etcd-snapshot-schedule-cron")]
+    #[arg(long, value_name = "SCHEDULE", value_parser = settings::options::schedule, alias = "etcd-snapshot-schedule-cron")]
     pub snapshot_schedule: Option<String>,
     /// How many snapshots are kept; 0 for all [default: 5]
     #[arg(long, value_name = "N", alias = "etcd-snapshot-retention")]
@@ -173,7 +173,7 @@ impl Flags {
 
 /// The minimum is what a renewal takes on a busy machine; the maximum is a third of the CA's lifetime.
 fn validity(text: &str) -> Result<Duration> {
-    let given = components::flags::duration(text)?;
+    let given = settings::flag_values::duration(text)?;
     let longest = Duration::from_secs(pki::issue::CA_DAYS.unsigned_abs() * 86_400 / 3);
     if given < Duration::from_secs(15) || given > longest {
         bail!("must be between 15s and {}h", longest.as_secs() / 3600);

@@ -9,19 +9,18 @@ use components::apiserver::in_process as apiserver_args;
 use components::controller_manager::in_process as controller_args;
 use components::proxy::in_process as proxy_args;
 use components::scheduler::in_process as scheduler_args;
-use components::world::World;
 use controllers::Controllers;
 use futures::future::BoxFuture;
+use process::world::World;
 use scheduler::Scheduler;
+use settings::error_list::ErrorList;
+use settings::options::Feature;
+use settings::problems::Problem;
+use settings::{Directory, Settings};
 
 use crate::configs::certificates::subject_alternative_names;
 use crate::configs::component_options;
-use crate::data_dir::Directory;
 use crate::kubeconfigs;
-use crate::problems::Problem;
-use crate::settings::Settings;
-use crate::settings::error_list::ErrorList;
-use crate::settings::options::Feature;
 
 /// Finds the errors that a start would hit, so that an invalid setting is never saved. Reads the files that
 /// the settings name, and changes nothing. Warnings are left to the start.
@@ -99,10 +98,10 @@ impl Transport for NoServer {
 #[cfg(test)]
 mod tests {
     use clap::Parser;
+    use settings::example as settings;
+    use settings::options::{ControlPlaneOptions, NodeOptions};
 
     use super::*;
-    use crate::settings::example as settings;
-    use crate::settings::options::{ControlPlaneOptions, NodeOptions};
 
     fn words(line: &str) -> Vec<String> {
         line.split_whitespace().map(str::to_owned).collect()

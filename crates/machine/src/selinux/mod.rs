@@ -7,12 +7,12 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use linux::selinux::{self, ContainerLabels};
+use settings::Directory;
+use settings::config_file::DEFAULT_DATA_DIR;
+use settings::options::NodeOptions;
+use settings::problems::Problem;
 
-use crate::data_dir::Directory;
-use crate::problems::Problem;
 use crate::service::run;
-use crate::settings::config_file::DEFAULT_DATA_DIR;
-use crate::settings::options::NodeOptions;
 
 const MODULE: &str = include_str!("corten.cil");
 /// Valid once this version of [`MODULE`], or a later one, is loaded.

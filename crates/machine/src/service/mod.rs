@@ -8,9 +8,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail};
 use pki::file::write_file;
-
-use crate::data_dir::Directory;
-use crate::settings::config_file;
+use settings::{Directory, config_file};
 
 pub const UNIT: &str = "corten.service";
 

@@ -14,17 +14,16 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use apimachinery::clock::Clock;
-use components::flags::etcd::EtcdFlags;
+use components::datastore::mirror_config;
 use etcd::Store;
 use etcd::bbolt::Snapshot;
 use etcd::client::Client;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use kinds::cron::Schedule;
+use settings::{Directory, Settings};
 use tokio_util::sync::CancellationToken;
 
-use crate::data_dir::Directory;
-use crate::settings::Settings;
 use upload::Uploader;
 
 /// The defaults: twice a day, with more than two days of history.
@@ -39,7 +38,7 @@ pub enum State {
 
 /// A client for the external etcd, if the cluster uses one.
 pub fn external_etcd(settings: &Settings) -> Result<Option<Client>> {
-    let config = settings.etcd.as_ref().and_then(EtcdFlags::mirror);
+    let config = settings.etcd.as_ref().and_then(mirror_config);
     config.map(|config| Client::new(config.client)).transpose().context("connecting to etcd")
 }
 
@@ -135,7 +134,7 @@ fn take(state: &State, directory: &Path, mark: &str, now: Timestamp, retention: 
     match state {
         State::Here(store) => save(store, &path)?,
         State::Elsewhere(etcd) => {
-            let saved = tokio::runtime::Handle::current().block_on(etcd_cli::ctl::save_snapshot(etcd, &path));
+            let saved = tokio::runtime::Handle::current().block_on(etcd::client::save_snapshot(etcd, &path));
             saved.map_err(anyhow::Error::msg)?;
         }
     }
@@ -188,7 +187,7 @@ mod tests {
         for (id, snapshot_retention, total) in
             [(None, Some(1), 3), (Some("1"), Some(2), 5), (Some("2"), Some(1), 6), (Some("2"), Some(0), 9)]
         {
-            let base = crate::settings::example();
+            let base = settings::example();
             let settings = Settings { cluster_id: id.map(str::to_owned), snapshot_retention, ..base };
             let Snapshots { directory, mark, retention, .. } =
                 Snapshots::new(&directory, &settings).unwrap().unwrap();
@@ -208,12 +207,12 @@ mod tests {
             Store::open(etcd::Config::default(), Arc::new(etcd::disk::SimDisk::new())).unwrap();
         let (state, folder) = (State::Here(store), directory.snapshots(None));
         let old = take(&state, &folder, "", Timestamp::UNIX_EPOCH, 0).unwrap();
-        let base = crate::settings::example();
+        let base = settings::example();
         let settings = Settings { cluster_id: Some("1".into()), snapshot_retention: Some(1), ..base };
         let (snapshots, shutdown) =
             (Snapshots::new(&directory, &settings).unwrap().unwrap(), CancellationToken::new());
         let running =
-            tokio::spawn(snapshots.run(state, components::world::World::real().clock, shutdown.clone()));
+            tokio::spawn(snapshots.run(state, process::world::World::real().clock, shutdown.clone()));
         let overdue = async {
             while !list(&folder).unwrap().iter().any(|name| name.ends_with(".a-1.db")) {
                 tokio::time::sleep(Duration::from_millis(10)).await;

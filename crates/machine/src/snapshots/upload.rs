@@ -5,12 +5,11 @@ use std::path::Path;
 use anyhow::Result;
 use jiff::Timestamp;
 use s3::{S3Client, S3Target};
+use settings::problems::{Problem, Problems};
+use settings::{Directory, Settings};
 
 use super::compression::EXTENSION;
 use super::plan;
-use crate::data_dir::Directory;
-use crate::problems::{Problem, Problems};
-use crate::settings::Settings;
 
 const SUBJECT: &str = "snapshots in S3";
 

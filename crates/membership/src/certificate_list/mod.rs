@@ -8,9 +8,9 @@ use anyhow::Result;
 use apimachinery::time;
 use client::Client;
 use jiff::Timestamp;
-use machine::Directory;
 use pki::inventory::{self, CertificateFile, CertificateSummary};
 use serde::Serialize;
+use settings::Directory;
 
 use other_nodes::NodeCertificate;
 

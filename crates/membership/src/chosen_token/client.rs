@@ -5,17 +5,17 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 use apiserver::server::JoinHandler;
 use bytes::Bytes;
-use components::world::World;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
-use kubeadm::token::JoinToken;
 use machine::certificates::API_SERVER_NAME;
-use machine::settings::tokens::ChosenToken;
+use node_link::discovery::{self, Unavailable, VerifiedServer};
+use process::world::World;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use settings::join_token::JoinToken;
+use settings::tokens::ChosenToken;
 
 use super::exchange::{Attempt, Challenge, NO_TOKEN, REFUSED, Request, TOO_MANY};
-use crate::discovery::{self, Unavailable, VerifiedServer};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_RESPONSE_BYTES: usize = 1 << 20;

@@ -7,18 +7,18 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use apiserver::server::JoinHandler;
-use components::world::World;
-use kubeadm::token::{JoinToken, NODE_GROUP};
-use machine::Directory;
 use machine::certificates::succession::read_or_empty;
 use machine::configs::membership::JoinedNodesConfig;
-use machine::settings::tokens::{ChosenToken, NAMED_CAS, Tokens};
+use process::world::World;
+use replication::admission::{Admission, TRY_AGAIN};
+use replication::token::hash;
+use settings::Directory;
+use settings::join_token::{JoinToken, NODE_GROUP};
+use settings::tokens::{ChosenToken, NAMED_CAS, Tokens};
 
 use super::exchange::{Challenge, NO_TOKEN, REFUSED, Request, TOO_MANY};
 use super::guess_limit::GuessLimit;
 use crate::cluster_info;
-use crate::replication::admission::{Admission, TRY_AGAIN};
-use crate::replication::token::hash;
 
 /// The time from a challenge to its proof.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(30);
@@ -146,7 +146,7 @@ impl Issuer {
     async fn create(&self, for_server: bool) -> Result<JoinToken> {
         let admin = self.admission.admin.get().context("the server is starting")?;
         let World { clock, entropy } = World::real();
-        let token = JoinToken::generate(&components::text::read(&self.directory.authority())?, &*entropy)?;
+        let token = JoinToken::generate(&process::text::read(&self.directory.authority())?, &*entropy)?;
         if for_server {
             self.admission.add_token(&token, TOKEN_TTL, DESCRIPTION).await?;
         } else {

@@ -6,7 +6,7 @@
 //! **Invariants.** The chosen token is never sent. Nothing that is sent lets anyone test guesses offline. Each server
 //! decides by its own settings, so neither the store nor a snapshot has the token, and no restore changes it.
 
-pub(crate) mod client;
+pub mod client;
 mod exchange;
 pub mod gate;
 mod guess_limit;
@@ -14,11 +14,11 @@ mod guess_limit;
 mod tests;
 
 use anyhow::Result;
-use machine::Directory;
 use machine::certificates::succession::read_or_empty;
-use machine::problems::{Problem, Problems};
-use machine::settings::tokens::{NAMED_CAS, Tokens, names_ca};
 use pki::bundle;
+use settings::Directory;
+use settings::problems::{Problem, Problems};
+use settings::tokens::{NAMED_CAS, Tokens, names_ca};
 
 /// Below this, the limit on guesses does not protect a token that is made of words.
 const SAFE_LENGTH: usize = 16;
@@ -65,7 +65,7 @@ pub fn report_problems(directory: &Directory, tokens: &Tokens) -> Result<()> {
 }
 
 /// Ends this server's tokens when the CA is replaced: a removed server knows them, and would get the new key.
-pub(crate) fn retire(directory: &Directory) -> Result<()> {
+pub fn retire(directory: &Directory) -> Result<()> {
     let tokens = Tokens::load(&directory.tokens())?;
     tokens.retire(&directory.pki())?;
     report_problems(directory, &tokens)

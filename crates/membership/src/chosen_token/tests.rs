@@ -4,21 +4,21 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use components::world::World;
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::TokioIo;
-use kubeadm::token::JoinToken;
-use machine::Directory;
 use machine::certificates::API_SERVER_NAME;
-use machine::settings::tokens::{Token, Tokens};
+use node_link::discovery::Unavailable;
 use pki::identity::Identity;
 use pki::issue::{CertificateAuthority, Subject};
+use process::world::World;
+use replication::token::hash;
+use settings::Directory;
+use settings::join_token::JoinToken;
+use settings::tokens::{Token, Tokens};
 
 use super::client::redeem;
 use super::exchange::{Attempt, Challenge};
 use super::gate::Gate;
-use crate::discovery::Unavailable;
-use crate::replication::token::hash;
 
 fn authority() -> CertificateAuthority {
     CertificateAuthority::new("kubernetes", None, World::real().clock.now()).unwrap()
@@ -93,7 +93,7 @@ impl Server {
             Ok((server, token)) => {
                 assert!(
                     token == generated
-                        && server.ca == components::text::read(&self.directory.authority()).unwrap()
+                        && server.ca == process::text::read(&self.directory.authority()).unwrap()
                 );
                 "admitted".to_owned()
             }
@@ -199,7 +199,7 @@ fn authority_with_key(key: &str) -> String {
 async fn a_new_ca_ends_the_tokens_until_they_are_changed() {
     let mut server = Server::new("hunter1", "hunter2");
     super::retire(&server.directory).unwrap();
-    let problems = machine::problems::Problems::of(&server.directory).list();
+    let problems = settings::problems::Problems::of(&server.directory).list();
     assert_eq!(problems.iter().filter(|it| it.message.contains("admits no machine")).count(), 2);
     let changed =
         Tokens { token: Some("hunter3".to_owned().into()), agent_token: Some("hunter2".to_owned().into()) };

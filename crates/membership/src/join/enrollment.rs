@@ -7,19 +7,18 @@ use anyhow::{Context, Result, anyhow};
 use api::core::v1::ConfigMap;
 use client::{Access, Client, HttpTransport, Secret};
 use components::certificates::csr::{NodeCertificate, Purpose};
-use components::world::World;
-use kubeadm::token::{JoinToken, NAMESPACE};
-use machine::Directory;
 use machine::certificates::API_SERVER_NAME;
-use machine::data_dir::node_conf::JoinedNode;
 use machine::node_settings::{NODE_SETTINGS, NodeSettings};
+use node_link::address_conflicts;
+use node_link::discovery::{Unavailable, VerifiedServer};
 use pki::file::write_file;
 use pki::issue::{CertKeyPair, new_key};
+use process::world::World;
 use rcgen::KeyPair;
+use settings::Directory;
+use settings::data_dir::node_conf::JoinedNode;
+use settings::join_token::{JoinToken, NAMESPACE};
 use tokio_util::sync::CancellationToken;
-
-use crate::address_conflicts;
-use crate::discovery::{Unavailable, VerifiedServer};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -101,7 +100,7 @@ pub async fn certificates(
 fn node_key(directory: &Directory) -> Result<KeyPair> {
     let file = directory.node_key();
     if file.exists() {
-        return KeyPair::from_pem(&components::text::read(&file)?).with_context(|| {
+        return KeyPair::from_pem(&process::text::read(&file)?).with_context(|| {
             format!("{} is damaged: remove it, and delete this node's Node if it has one", file.display())
         });
     }

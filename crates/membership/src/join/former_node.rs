@@ -3,15 +3,15 @@
 use anyhow::{Context, Result, anyhow};
 use api::core::v1::ConfigMap;
 use client::Client;
-use kubeadm::token::{NAMESPACE, ca_hash};
-use machine::Directory;
-use machine::ip::ranges::Ranges;
 use machine::node_settings::{NODE_SETTINGS, NodeSettings};
 use machine::resolve::up_flags::Flags;
+use node_link::discovery::{self, VerifiedServer};
 use pki::issue::CertKeyPair;
+use settings::Directory;
+use settings::ip::ranges::Ranges;
+use settings::join_token::{NAMESPACE, ca_hash};
 
 use super::{Membership, enrollment};
-use crate::discovery::{self, VerifiedServer};
 
 pub struct FormerNode {
     server: VerifiedServer,

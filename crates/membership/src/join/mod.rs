@@ -7,31 +7,33 @@ mod server;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
-use components::environment::is_detached;
-use components::world::World;
-use kubeadm::token::JoinToken;
 use machine::certificates::succession::retired_cas;
 use machine::certificates::worker::{self, own_certificates};
-use machine::data_dir::known_servers::KnownServers;
-use machine::data_dir::node_conf::{self, JoinedNode, NodeConf};
 use machine::ip::node_ips;
+use machine::node_address;
 use machine::node_settings::NodeSettings;
 use machine::preflight::{self, require_root};
 use machine::resolve::join_options::NO_TOKEN;
 use machine::resolve::joining::Joining;
 use machine::resolve::up_flags::Flags;
 use machine::resolve::{self, join_flags};
-use machine::settings::tokens::{Token, names_ca};
-use machine::{Directory, Role, Settings, node_address};
+use node_link::discovery::{self, Unavailable, VerifiedServer};
 use pki::file::write_file;
 use pki::issue::CertKeyPair;
 use pki::plan::parse_certificate;
+use process::environment::is_detached;
+use process::world::World;
+use settings::data_dir::known_servers::KnownServers;
+use settings::data_dir::node_conf::{self, JoinedNode, NodeConf};
+use settings::join_token::JoinToken;
+use settings::tokens::{Token, names_ca};
+use settings::{Directory, Role, Settings};
 
 use crate::chosen_token;
-pub use crate::discovery::server_url;
-use crate::discovery::{self, Unavailable, VerifiedServer};
-pub use former_node::FormerNode;
 use server::ServerMembership;
+
+pub use former_node::FormerNode;
+pub use node_link::discovery::server_url;
 
 /// What a join saves in the data directory.
 pub enum Membership {
@@ -241,7 +243,7 @@ fn valid_membership(directory: &Directory, kept: &Settings) -> Option<NodeConf> 
 fn refuse_another_cluster(directory: &Directory, kept: Option<&Settings>, token: &JoinToken) -> Result<()> {
     let (root, authority) = (directory.root.display(), directory.authority());
     let Some(kept) = kept.filter(|_| authority.exists()) else { return Ok(()) };
-    let all = format!("{}\n{}", components::text::read(&authority)?, retired_cas(&directory.pki()));
+    let all = format!("{}\n{}", process::text::read(&authority)?, retired_cas(&directory.pki()));
     if pki::identity::certificates(&all).unwrap_or_default().iter().any(|der| names_ca(&token.ca_hash, der)) {
         return Ok(());
     }
@@ -275,7 +277,7 @@ impl Membership {
 impl WorkerMembership {
     /// The settings come last, since a start does not repeat the join once it finds them.
     fn save(&self, directory: &Directory) -> Result<()> {
-        machine::data_dir::reserve::release_if_disk_is_full(directory);
+        settings::data_dir::reserve::release_if_disk_is_full(directory);
         directory.create()?;
         std::fs::create_dir_all(directory.pki()).context("creating the certificate directory")?;
         let [client, serving] = own_certificates(directory, &self.settings, &World::real());
@@ -310,7 +312,7 @@ mod tests {
     fn the_token_of_another_cluster_is_refused() {
         let temporary = tempfile::tempdir().unwrap();
         let (directory, own) = (Directory::new(temporary.path()).unwrap(), authority(None));
-        let kept = Settings { server: Some("https://192.0.2.9:6443".into()), ..machine::settings::example() };
+        let kept = Settings { server: Some("https://192.0.2.9:6443".into()), ..settings::example() };
         std::fs::create_dir(directory.pki()).unwrap();
         std::fs::write(directory.authority(), &own.pair.certificate).unwrap();
         // A renewed CA still identifies the same cluster.

@@ -8,25 +8,23 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use apiserver::server::JoinHandler;
 use client::{Access, Client, HttpTransport, Secret};
-use components::world::World;
 use etcd::disk::RealDisk;
 use etcd::raft::Replica;
 use http_body_util::BodyExt as _;
 use machine::certificates::API_SERVER_NAME;
-use machine::data_dir::kept::KeptFolder;
 use machine::node_address::{self, is_nat_guest};
 use machine::resolve::joining::{self, Joining};
 use machine::resolve::{self, up_flags};
-use machine::settings::options::NodeOptions;
-use machine::settings::tokens::Token;
-use machine::settings::{Replication, stored};
-use machine::{Directory, Role, Settings};
+use node_link::discovery::{Unavailable, VerifiedServer};
 use pki::file::write_file;
+use process::world::World;
+use replication::admission::{JoinRequest, JoinResponse, ROTATED_FILES, SHARED_FILES, TRY_AGAIN};
+use replication::token;
+use settings::data_dir::kept::KeptFolder;
+use settings::options::NodeOptions;
+use settings::tokens::Token;
+use settings::{Directory, Replication, Role, Settings, stored};
 use tokio::time::Instant;
-
-use crate::discovery::{Unavailable, VerifiedServer};
-use crate::replication::admission::{JoinRequest, JoinResponse, ROTATED_FILES, SHARED_FILES, TRY_AGAIN};
-use crate::replication::token;
 
 /// The first server takes a snapshot and restarts meanwhile.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -135,7 +133,7 @@ fn claim(directory: &Directory) -> Result<String> {
             .with_context(|| format!("creating {}", directory.pki().display()))?;
         write_file(&path, token::hash(&format!("{random:?}")).as_bytes(), 0o600)?;
     }
-    components::text::read(&path)
+    process::text::read(&path)
 }
 
 async fn ask(server: &VerifiedServer, request: &JoinRequest) -> Result<JoinResponse> {
@@ -203,7 +201,7 @@ impl ServerMembership {
         {
             return Ok(());
         }
-        crate::saved_state::remove(directory).context("removing the saved state")?;
+        node_link::saved_state::remove(directory).context("removing the saved state")?;
         let kept = KeptFolder::create(directory, "join", World::real().clock.now())?;
         kept.take_store()?;
         println!("this machine's former store is kept in {}", kept.path.display());

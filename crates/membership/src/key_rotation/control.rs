@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use apimachinery::clock::Entropy;
-use components::flags::etcd::EtcdFlags;
+use components::datastore::mirror_config;
 use etcd::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use etcd::proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op};
 use etcd::proto::mvccpb::KeyValue;
 use machine::cluster_store::{call_error, local_client};
-use machine::{Directory, Settings, snapshots};
+use machine::snapshots;
+use replication::rotation_record::{EXTERNAL_FOLDER, FORMAT, PREFIX, Phase, RECORD, Rotation, Scope};
 use serde::de::DeserializeOwned;
-
-use crate::rotation_record::{EXTERNAL_FOLDER, FORMAT, PREFIX, Phase, RECORD, Rotation, Scope};
+use settings::{Directory, Settings};
 
 /// Longer than the minute for which Kubernetes' client libraries keep a token that they have read.
 const DEFAULT_GRACE: Duration = Duration::from_secs(75);
@@ -66,7 +66,7 @@ pub struct RecordClient {
 impl RecordClient {
     pub fn new(directory: &Directory, settings: &Settings) -> Result<RecordClient> {
         let external =
-            snapshots::external_etcd(settings)?.zip(settings.etcd.as_ref().and_then(EtcdFlags::mirror));
+            snapshots::external_etcd(settings)?.zip(settings.etcd.as_ref().and_then(mirror_config));
         Ok(match external {
             Some((store, config)) => {
                 let root = format!("/{}", config.remote_prefix.trim_matches('/'));
@@ -127,10 +127,10 @@ impl RecordClient {
 
 #[cfg(test)]
 mod tests {
-    use components::world::World;
+    use process::world::World;
+    use replication::rotation_record::example;
 
     use super::*;
-    use crate::rotation_record::tests::example;
 
     #[test]
     fn a_second_command_joins_the_rotation_in_progress_or_is_refused() {

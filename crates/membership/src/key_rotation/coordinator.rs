@@ -6,9 +6,10 @@ use anyhow::{Context, Result};
 use api::core::v1::Node;
 use apiserver::server::ApiServer;
 use client::{Client, Kind as _, ListParams};
-use components::world::World;
-use machine::Directory;
 use machine::configs::membership::JoinedNodesConfig;
+use process::world::World;
+use replication::rotation_record::{Phase, Rotation};
+use settings::Directory;
 use tokio::sync::watch;
 
 use super::control::new_id;
@@ -16,7 +17,6 @@ use super::ledger::{Ledger, Part};
 use super::new_keys::NewKeys;
 use super::node::{Announcement, REPORT_ANNOTATION};
 use super::plan::{Observed, Step, plan};
-use crate::rotation_record::{Phase, Rotation};
 
 #[derive(Clone)]
 pub struct Coordinator {

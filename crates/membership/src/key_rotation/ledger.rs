@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use anyhow::Result;
 use etcd::{KeyRange, Put, Store, Watch, WatchStream};
-use machine::Settings;
+use replication::rotation_record::{self, PREFIX, Phase, RECORD, Rotation};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use settings::Settings;
 
 use super::envelope::Envelope;
-use crate::rotation_record::{self, PREFIX, Phase, RECORD, Rotation};
 
 /// How often a rotation in progress is looked at, for what the store does not announce.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

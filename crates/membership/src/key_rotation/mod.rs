@@ -1,7 +1,7 @@
 //! `corten certificate rotate`: replaces keys and certificates on all machines, without a restart or a failed request
 //! (docs/decisions/0036-key-rotation.md).
 //!
-//! The command only writes a [record](crate::rotation_record) into the store, and watches it ([`control`]). The
+//! The command only writes a [record](replication::rotation_record) into the store, and watches it ([`control`]). The
 //! leading server's [`coordinator`] moves it from phase to phase, as `plan` decides, and changes the API `objects` that
 //! depend on a key. Each [`server`] and each [`peer`] is a `participant`, which gets the keys in an `envelope`, changes
 //! its own files, and reports that in the store's [`ledger`]. Each [`node`] follows a ConfigMap, and reports on its Node.

@@ -7,10 +7,10 @@ use anyhow::{Context, Result};
 use machine::certificates::succession::{self, read_or_empty};
 use machine::encryption_keys::{self, AddedKey};
 use pki::issue::CertKeyPair;
+use replication::rotation_record::Phase;
 use serde::{Deserialize, Serialize};
 
 use super::ledger::Part;
-use crate::rotation_record::Phase;
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]

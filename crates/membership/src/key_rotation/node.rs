@@ -8,21 +8,22 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use api::core::v1::{ConfigMap, Node};
-use client::{Client, Informer, ListParams, Patch};
+use client::{Client, Informer, ListParams, Patch, optional};
 use components::certificates::csr::NodeCertificate;
-use components::text;
-use components::world::World;
-use kubeadm::token::NAMESPACE;
 use kubelet::TokenRenewal;
-use machine::Directory;
 use machine::certificates::succession;
-use machine::data_dir::node_conf;
-use machine::problems::{Problem, Problems};
 use pki::bundle;
 use pki::issue::CertKeyPair;
 use pki::layout::CA;
 use pki::store::signed_by;
+use process::text;
+use process::world::World;
+use replication::rotation_record::{ANNOUNCEMENT, Phase, Rotation, Scope};
 use serde::{Deserialize, Serialize};
+use settings::Directory;
+use settings::data_dir::node_conf;
+use settings::join_token::NAMESPACE;
+use settings::problems::{Problem, Problems};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -30,8 +31,6 @@ use tree::json;
 
 use super::new_keys::NewKeys;
 use super::plan::node_report;
-use crate::optional;
-use crate::rotation_record::{ANNOUNCEMENT, Phase, Rotation, Scope};
 
 /// On the Node: the phase that it has finished.
 pub(super) const REPORT_ANNOTATION: &str = "corten.dev/key-rotation";

@@ -9,22 +9,21 @@ use api::core::v1::{ConfigMap, Secret};
 use apiserver::authentication::jwt::{self, SigningKey};
 use apiserver::authentication::legacy_token::{PREVIOUS_TOKEN, fingerprint};
 use apiserver::encryption::is_unreadable;
-use client::{ListParams, Patch};
+use client::{ListParams, Patch, optional};
 use etcd::{KeyRange, Put};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use kubeadm::token::{NAMESPACE, SECRET_TYPE};
 use machine::cluster_record;
+use replication::rotation_record::{Phase, Rotation};
+use replication::token;
 use serde::de::IgnoredAny;
+use settings::join_token::{NAMESPACE, SECRET_TYPE};
 use tree::json;
 
 use super::coordinator::Coordinator;
 use super::new_keys::NewKeys;
 use super::plan::some_of;
 use crate::cluster_info;
-use crate::optional;
-use crate::replication::token;
-use crate::rotation_record::{Phase, Rotation};
 
 /// For extension API servers, which watch their ConfigMap and report nothing.
 const EXTENSION_SERVER_DELAY: Duration = Duration::from_secs(2);
@@ -65,7 +64,7 @@ impl Coordinator {
     /// The controllers publish `kube-root-ca.crt` by themselves.
     async fn publish_cas(&self) -> Result<()> {
         const NAME: &str = "extension-apiserver-authentication";
-        let read = |name: &str| components::text::read(&self.directory.pki().join(name));
+        let read = |name: &str| process::text::read(&self.directory.pki().join(name));
         let (ca, front_proxy) = (read("ca.crt")?, read("front-proxy-ca.crt")?);
         // The API servers only ever add to it.
         let data =

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
+use replication::rotation_record::{Phase, Rotation};
 
 use super::envelope::{Envelope, OneTimeKey};
 use super::ledger::{Ledger, Part, Report};
 use super::new_keys::NewKeys;
-use crate::rotation_record::{Phase, Rotation};
 
 /// The running parts of a machine that use the keys of one [`Part`].
 pub(super) trait KeyUser {

@@ -3,14 +3,14 @@
 use std::path::PathBuf;
 
 use anyhow::Result;
-use components::world::World;
 use pki::issue::CertificateAuthority;
+use process::world::World;
+use replication::peer_tls::{CA, PeerTls};
+use replication::rotation_record::Rotation;
 
 use super::ledger::{Ledger, Part};
 use super::new_keys::NewKeys;
 use super::participant::{self, KeyUser};
-use crate::replication::peer_tls::{CA, PeerTls};
-use crate::rotation_record::Rotation;
 
 struct Peer {
     tls: PeerTls,

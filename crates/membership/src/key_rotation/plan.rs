@@ -1,7 +1,8 @@
 //! Decides whether a phase has ended. Pure.
 
+use replication::rotation_record::{LATE_NODE, NO_RESPONSE, Phase, Rotation};
+
 use super::ledger::{Part, Report};
-use crate::rotation_record::{LATE_NODE, NO_RESPONSE, Phase, Rotation};
 
 /// Longer lists are cut, since a record and a terminal are small.
 const MAX_LISTED: usize = 10;
@@ -77,8 +78,9 @@ pub fn plan(rotation: &Rotation, observed: &Observed) -> Step {
 
 #[cfg(test)]
 mod tests {
+    use replication::rotation_record::example;
+
     use super::*;
-    use crate::rotation_record::tests::example;
 
     /// A word for each machine: its name, and `+` if it has finished, `-` if it is a phase behind, `?` if it asks for
     /// the keys, `!` if it has an obstacle, or `.` if it has never reported. `p` is a peer, `v` and `w` are nodes.

@@ -8,20 +8,21 @@ use anyhow::{Context, Result};
 use apiserver::authentication::jwt::SigningKey;
 use apiserver::encryption::Encryption;
 use apiserver::server::ApiServer;
-use components::world::World;
 use machine::certificates::rotate::Renewer;
-use machine::problems::{Problem, Problems};
-use machine::{Directory, encryption_keys};
+use machine::encryption_keys;
 use pki::bundle::{is_root, split};
 use pki::issue::{CertKeyPair, CertificateAuthority};
 use pki::layout::{CA, FRONT_PROXY_CA};
+use process::world::World;
+use replication::rotation_record::{OLD_TOKEN_USED, Phase, QUIET_WAIT, Rotation};
+use settings::Directory;
+use settings::problems::{Problem, Problems};
 use tokio::time::Instant;
 
 use super::ledger::{Ledger, Part};
 use super::new_keys::NewKeys;
 use super::participant::{self, KeyUser};
 use super::plan::{GRACE_PERIOD, some_of};
-use crate::rotation_record::{OLD_TOKEN_USED, Phase, QUIET_WAIT, Rotation};
 
 const SUBJECT: &str = "key rotation";
 
@@ -59,7 +60,7 @@ impl KeyUser for Server {
     fn generate(&self, Rotation { id, scope, .. }: &Rotation) -> Result<NewKeys> {
         let (ServerKeys { directory, world, .. }, mut keys) = (&self.own, NewKeys::default());
         if scope.ca {
-            let read = |name: &str| components::text::read(&directory.pki().join(name));
+            let read = |name: &str| process::text::read(&directory.pki().join(name));
             let old = CertificateAuthority {
                 pair: CertKeyPair { certificate: read("ca.crt")?, key: read("ca.key")? },
             };
@@ -77,7 +78,7 @@ impl KeyUser for Server {
             keys.service_account = Some(pki::issue::service_account_key()?);
         }
         if scope.encryption_key {
-            let configuration = components::text::read(&self.own.encryption()?.1)?;
+            let configuration = process::text::read(&self.own.encryption()?.1)?;
             keys.encryption = encryption_keys::generate(&configuration, id, &*world.entropy)?;
         }
         Ok(keys)

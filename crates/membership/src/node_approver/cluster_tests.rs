@@ -12,18 +12,18 @@ use apiserver::request::UserInfo;
 use apiserver::server::{ApiServer, Config};
 use bytes::Bytes;
 use client::{Body, Client, Kind, ListParams, Transport, TransportError};
-use components::world::World;
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use kinds::certificates::signers::{KUBELET_CLIENT, SERVING};
-use kubeadm::token::{NAMESPACE, NODE_GROUP};
-use machine::Directory;
 use machine::configs::membership::JoinedNodesConfig;
-use machine::data_dir::trial::{ProgramTrial, Stage, Trial};
+use process::world::World;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{RngCore as _, SeedableRng as _};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, SanType};
+use settings::Directory;
+use settings::data_dir::trial::{ProgramTrial, Stage, Trial};
+use settings::join_token::{NAMESPACE, NODE_GROUP};
 use tokio_util::sync::CancellationToken;
 use tree::{Value, json};
 
@@ -99,7 +99,7 @@ fn start_approver_in(admin: &Client, name: &str, prepare: impl FnOnce(&Directory
         public_endpoint: ([192, 0, 2, 1], 6443).into(),
         ranges: tree::from_value(json!({"pods": "10.244.0.0/16", "services": "10.96.0.0/16"})).unwrap(),
         cluster_domain: "cluster.local".to_owned(),
-        pod_network: machine::settings::options::PodNetworkMode::None,
+        pod_network: settings::options::PodNetworkMode::None,
         has_kube_proxy: false,
         disabled_on_all_nodes: Vec::new(),
         network_pod: None,

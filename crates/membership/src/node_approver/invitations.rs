@@ -6,8 +6,8 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use client::Client;
-use machine::Directory;
-use machine::data_dir::node_conf::JoinedNode;
+use settings::Directory;
+use settings::data_dir::node_conf::JoinedNode;
 
 use super::ledger::Ledger;
 use super::plan::{Claim, Claims, Origin};

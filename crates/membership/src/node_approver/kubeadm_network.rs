@@ -6,8 +6,8 @@
 use anyhow::{Context, Result};
 use api::apps::v1::DaemonSet;
 use client::{Client, Patch};
-use kubeadm::token::NAMESPACE;
 use machine::configs::network_pod::{CNI_DIR, NetworkPodConfig, STATE_DIR};
+use settings::join_token::NAMESPACE;
 use tree::{Value, json};
 
 pub const LABEL: &str = "corten.dev/pod-network";

@@ -4,8 +4,8 @@
 use anyhow::{Context, Result};
 use api::apps::v1::DaemonSet;
 use client::Client;
-use kubeadm::token::NAMESPACE;
 use machine::configs::membership::JoinedNodesConfig;
+use settings::join_token::NAMESPACE;
 
 pub const LABEL: &str = "corten.dev/kube-proxy";
 

@@ -12,14 +12,13 @@ use std::net::IpAddr;
 use anyhow::{Context, Result, ensure};
 use api::core::v1::ConfigMap;
 use api::meta::v1::ObjectMeta;
-use client::{Client, Kind as _, ListParams};
-use kubeadm::token::NAMESPACE;
+use client::{Client, Kind as _, ListParams, optional};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use settings::join_token::NAMESPACE;
 use sha2::{Digest as _, Sha256};
 
 use super::plan::{Claim, Claims, Origin};
-use crate::optional;
 
 pub const HEAD: &str = "corten-node-claims";
 /// The keys' suffixes are the versions of the format. This one has [`Claims`]: in a segment, and in a head that has

@@ -23,15 +23,14 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
 use api::core::v1::Node;
-use client::{Client, Event, Informer, Kind as _, ListParams, Object as _, Patch, WorkQueue};
-use components::world::World;
-use machine::Directory;
+use client::{Client, Event, Informer, Kind as _, ListParams, Object as _, Patch, WorkQueue, optional};
 use machine::configs::membership::JoinedNodesConfig;
-use machine::data_dir::trial::Trial;
+use process::world::World;
+use settings::Directory;
+use settings::data_dir::trial::Trial;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
-use crate::optional;
 use ledger::Ledger;
 use observer::Observer;
 use plan::{Claim, Claims, Decision, Origin, Request};
@@ -236,7 +235,7 @@ impl Approver {
     fn add_own_claim(&self, claims: &mut Claims) -> Result<()> {
         // Whatever is in a server's certificate is reserved: its IP, `--tls-san`, and a virtual IP.
         let file = self.directory.pki().join("apiserver.crt");
-        let own = pki::plan::parse_certificate(&components::text::read(&file)?);
+        let own = pki::plan::parse_certificate(&process::text::read(&file)?);
         let own = own.with_context(|| format!("{} is not a certificate", file.display()))?;
         let claim =
             Claim { names: own.names, addresses: own.addresses, ..Claim::new(Origin::Server, self.now()) };

@@ -9,17 +9,16 @@ use std::net::IpAddr;
 use anyhow::{Context, Result};
 use api::core::v1::{Node, Service};
 use api::discovery::v1::EndpointSlice;
-use client::{Client, Gvr, Informer, Key, Kind, ListParams, key_of};
-use components::world::World;
+use client::{Client, Gvr, Informer, Key, Kind, ListParams, key_of, optional};
 use futures::future::try_join_all;
 use machine::configs::membership::JoinedNodesConfig;
+use node_link::address_conflicts::ready_status;
+use process::world::World;
 use serde::Deserialize;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::plan::Observed;
-use crate::address_conflicts::ready_status;
-use crate::optional;
 
 const BY_ADDRESS: &str = "addresses";
 

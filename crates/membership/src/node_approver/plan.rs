@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use api::certificates::v1::CertificateSigningRequest;
 use ipnet::IpNet;
 use kinds::certificates::signers::{KUBELET_CLIENT, ParsedCsr, SERVING, rejection_reason};
-use kubeadm::token::{K3S_GROUP, KUBEADM_GROUP, NODE_GROUP, key_hash};
 use serde::{Deserialize, Serialize};
+use settings::join_token::{K3S_GROUP, KUBEADM_GROUP, NODE_GROUP, key_hash};
 
 /// For this long after a join, the node chooses its addresses, and holds its name without a Node.
 pub const JOIN_SECONDS: i64 = 600;

@@ -2,8 +2,8 @@ use std::net::IpAddr;
 
 use api::certificates::v1::CertificateSigningRequest;
 use kinds::certificates::signers::{CLIENT, KUBELET_CLIENT, SERVING};
-use kubeadm::token::{K3S_GROUP, KUBEADM_GROUP, NODE_GROUP};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, SanType};
+use settings::join_token::{K3S_GROUP, KUBEADM_GROUP, NODE_GROUP};
 use tree::json;
 
 use super::plan::{Claim, Claims, Decision, JOIN_SECONDS, Observed, Origin, Request};

@@ -27,7 +27,7 @@ use component_base::endpoints::{self, Peer, Reply, Scheme, Service, TlsSource};
 use controllers::built_in_components::{ANNOTATION, Component, NAMESPACE};
 use http::{Method, Request, StatusCode, header};
 use machine::configs::monitoring::MonitoringConfig;
-use machine::problems::{Problem, Problems};
+use settings::problems::{Problem, Problems};
 use tasks::Tasks;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -37,6 +37,7 @@ use traffic::Traffic;
 use crate::control_plane::Admin;
 use access::Access;
 use plan::Port;
+
 pub use witness::start as start_on_witness;
 
 const RETRY: Duration = Duration::from_secs(3);

@@ -11,8 +11,8 @@ use component_base::endpoints::{self, Reply, Scheme, Service};
 use controllers::built_in_components::Component;
 use etcd::{KeyRange, Store, Watch};
 use exposition::Samples;
-use machine::problems::Problems;
-use machine::{Directory, Settings};
+use settings::problems::Problems;
+use settings::{Directory, Settings};
 use tasks::Tasks;
 use tokio::time::sleep;
 

@@ -7,8 +7,9 @@ use image_store::Snapshotter;
 use machine::container_runtime::builtin::{base_config, check, snapshotter};
 use machine::container_runtime::config::given;
 use machine::container_runtime::registries;
-use machine::problems::{Problem, Problems};
-use machine::{Directory, Settings, preflight};
+use machine::preflight;
+use settings::problems::{Problem, Problems};
+use settings::{Directory, Settings};
 use tasks::Tasks;
 
 /// Starts the runtime, and returns its client and its images.

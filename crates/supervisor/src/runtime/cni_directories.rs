@@ -5,8 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use cri::RuntimeKind;
-use machine::problems::{Problem, Problems};
-use machine::{Directory, preflight};
+use machine::preflight;
+use settings::Directory;
+use settings::problems::{Problem, Problems};
 use tasks::Tasks;
 
 use super::{cni_file, remedies};

@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use linux::inotify::FileWatch;
-use machine::problems::{Problem, Problems};
-use machine::{Directory, preflight};
+use machine::preflight;
 use pki::file::write_file;
 use serde::{Deserialize, Serialize};
+use settings::Directory;
+use settings::problems::{Problem, Problems};
 use tasks::Tasks;
 
 /// For a runtime that does not report it: the default of containerd, CRI-O and cri-dockerd.
@@ -223,7 +224,7 @@ fn missing_plugins(bin_dirs: &[PathBuf]) -> Option<Problem> {
 
 #[cfg(test)]
 mod tests {
-    use machine::problems::Severity;
+    use settings::problems::Severity;
 
     use super::*;
 

@@ -7,8 +7,8 @@ use anyhow::{Context as _, Result, bail};
 use cri::RuntimeKind;
 use cri::containerd::Images;
 use machine::container_runtime::external::unused_settings;
-use machine::problems::Problems;
-use machine::{Directory, Settings};
+use settings::problems::Problems;
+use settings::{Directory, Settings};
 use tasks::{Finished, Tasks};
 
 use super::{cni_directories, cni_file, images_folder, trial_sandbox};

@@ -19,10 +19,11 @@ use anyhow::{Context, Result};
 use cri::containerd::{Containerd, Images};
 use machine::configs::network::cni_config;
 use machine::container_runtime::{PAUSE, config, external, handlers, registries};
-use machine::problems::Problems;
-use machine::settings::options::{ContainerRuntime, Feature};
-use machine::{Directory, Settings, preflight};
+use machine::preflight;
 use network::cni;
+use settings::options::{ContainerRuntime, Feature};
+use settings::problems::Problems;
+use settings::{Directory, Settings};
 use tasks::Tasks;
 
 pub use cni_directories::SUBJECT as CNI_DIRECTORIES;

@@ -8,10 +8,11 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use cri::v1::PodSandbox;
 use futures::StreamExt as _;
-use machine::settings::options::ContainerRuntime;
-use machine::{Directory, Settings, cgroups, container_runtime};
+use machine::{cgroups, container_runtime};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use settings::options::ContainerRuntime;
+use settings::{Directory, Settings};
 use sha2::{Digest, Sha256};
 
 /// Every containerd of the machine has its shims' sockets here.

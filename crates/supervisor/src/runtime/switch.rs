@@ -6,8 +6,8 @@ use anyhow::{Context, Result};
 use cri::containerd::Images;
 use image_store::Store;
 use machine::container_runtime::PAUSE;
-use machine::problems::{Problem, Problems};
-use machine::{Directory, Settings};
+use settings::problems::{Problem, Problems};
+use settings::{Directory, Settings};
 
 use super::removal;
 

@@ -9,8 +9,8 @@ use client::Backoff;
 use cri::containerd::{Config, Images};
 use cri::{RuntimeKind, v1};
 use kubelet::config::CgroupDriver;
-use machine::Directory;
-use machine::problems::{Problem, Problems};
+use settings::Directory;
+use settings::problems::{Problem, Problems};
 use tasks::Tasks;
 use tokio::sync::oneshot;
 

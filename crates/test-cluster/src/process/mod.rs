@@ -15,7 +15,7 @@ use std::process::{Command, ExitCode, Stdio};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use anyhow::{Context, Result, bail, ensure};
-use components::environment::own_program;
+use process::environment::own_program;
 use serde_json::{Value, json};
 use test_machine::{single_threaded, user_namespace};
 
@@ -148,7 +148,7 @@ fn serve(directory: &Path) -> Result<()> {
         }
         Err(error) => {
             tracing::error!("{error:#}");
-            components::logging::flush();
+            process::logging::flush();
             control::reply::<()>(&launcher, &Err(error));
             std::process::exit(FAILED_TO_START.into());
         }
@@ -192,7 +192,7 @@ fn start(directory: &Path, Launch { from }: Launch) -> Result<(UnixListener, Bac
     }
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
     linux::process::raise_open_files()?;
-    components::logging::start("info", Some(&cluster.log_file()))?;
+    process::logging::start("info", Some(&cluster.log_file()))?;
     if !cluster.spec().durable {
         linux::disk::skip_syncs();
     }
@@ -235,7 +235,7 @@ fn handle(backend: &RwLock<Backend>, request: Request) -> Result<Value> {
 
 /// Writes the cluster's own kubeconfig, with the CA and the administrator of another.
 fn write_kubeconfig(cluster: &Cluster, port: u16, source: &[u8]) -> Result<()> {
-    let document = contexts::own_document(&cluster.record, port, &machine::admin_kubeconfig::parse(source)?);
+    let document = contexts::own_document(&cluster.record, port, &kubeconfig::parse(source)?);
     let text = apimachinery::codec::yaml::to_string(&document);
     linux::file::replace_state(&cluster.kubeconfig_file(), text.as_bytes(), 0o600)
         .context("writing the kubeconfig")

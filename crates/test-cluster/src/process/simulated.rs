@@ -48,8 +48,13 @@ impl Simulation {
     fn write_kubeconfig(&self) -> Result<()> {
         let credentials = self.running.credentials();
         let pair = CertKeyPair { certificate: credentials.certificate, key: credentials.key };
-        let source =
-            kubeadm::kubeconfig::render("source", "https://localhost", &credentials.ca, "admin", &pair);
+        let source = kubeconfig::render::with_certificate(
+            "source",
+            "https://localhost",
+            &credentials.ca,
+            "admin",
+            &pair,
+        );
         write_kubeconfig(&self.cluster, self.port, source.as_bytes())
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use api::meta::v1::Time;
 use client::{Client, EventType, Key, PartialObject, Patch, Recorder, Store, WorkQueue};
-use components::world::World;
+use process::world::World;
 use tasks::Tasks;
 use tokio::sync::Semaphore;
 use tree::{Value, json};

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::Result;
 use client::Client;
-use machine::problems::{Problem, Problems};
+use settings::problems::{Problem, Problems};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;

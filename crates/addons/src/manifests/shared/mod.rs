@@ -18,8 +18,8 @@ mod store;
 use std::sync::Arc;
 
 use client::Client;
-use components::world::World;
-use machine::Directory;
+use process::world::World;
+use settings::Directory;
 use tasks::Tasks;
 use tokio::sync::watch;
 

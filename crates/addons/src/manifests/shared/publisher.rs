@@ -8,8 +8,8 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, Result};
 use go_compat::shell_quote;
 use linux::file::Draft;
-use machine::problems::{Problem, Problems};
 use serde::{Deserialize, Serialize};
+use settings::problems::{Problem, Problems};
 use tokio::sync::watch;
 use tokio::time::sleep;
 

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path};
 
 use anyhow::{Context, Result, ensure};
-use machine::problems::Problem;
 use serde::{Deserialize, Serialize};
+use settings::problems::Problem;
 use sha2::{Digest as _, Sha256};
 
 use crate::manifests::folder::MAX_FILE_SIZE;

@@ -8,7 +8,7 @@ use api::ByteString;
 use api::core::v1::{ConfigMap, Secret};
 use api::meta::v1::ObjectMeta;
 use client::{Client, Event, Informer, Kind as _, ListParams, PartialObject};
-use components::world::World;
+use process::world::World;
 use tasks::Tasks;
 use tokio::sync::watch;
 

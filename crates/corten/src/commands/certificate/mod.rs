@@ -6,12 +6,12 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use clap::Subcommand;
-use components::world::World;
 use jiff::Timestamp;
-use machine::Role;
 use machine::preflight::require_root;
 use machine::resolve::data_dir_flag::DataDirFlag;
 use membership::certificate_list::{self, CertificateList};
+use process::world::World;
+use settings::Role;
 
 use super::local_server::Server;
 use super::{Output, print_table};

@@ -6,18 +6,18 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use api::core::v1::Node;
 use clap::Args;
-use components::text;
-use components::world::World;
 use machine::configs::membership::MemberConfig;
 use machine::resolve::data_dir_flag::DataDirFlag;
 use machine::{admin_kubeconfig, encryption_file, encryption_keys, kubeconfigs};
 use membership::key_rotation::control::{RecordClient, Request};
-use membership::replication::survey;
-use membership::rollout::model::State;
-use membership::rollout::records::built_in_state_key;
-use membership::rotation_record::{
+use process::text;
+use process::world::World;
+use replication::rotation_record::{
     LATE_NODE, NO_RESPONSE, OLD_TOKEN_USED, Phase, QUIET_WAIT, Rotation, Scope,
 };
+use replication::survey;
+use rollout::model::State;
+use rollout::records::built_in_state_key;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::commands::local_server::Server;
@@ -41,13 +41,13 @@ pub struct Flags {
     encryption_key: bool,
     /// Drop the old service account key when no token of it has been used for this long; 0 drops it at once
     /// [default: 75s]
-    #[arg(long, value_name = "DURATION", value_parser = components::flags::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = settings::flag_values::duration)]
     grace_period: Option<Duration>,
     /// Do not wait for this worker; after --ca it must join again
     #[arg(long, value_name = "NODE")]
     skip: Vec<String>,
     /// Stop following the rotation after this long, and exit with 1; 0 for no limit. The rotation goes on
-    #[arg(long, value_name = "DURATION", value_parser = components::flags::duration, default_value = "10m")]
+    #[arg(long, value_name = "DURATION", value_parser = settings::flag_values::duration, default_value = "10m")]
     timeout: Duration,
     /// Replace a CA that may not sign its successor; pods that have read it must then be restarted
     #[arg(long, requires = "ca")]
@@ -253,7 +253,7 @@ fn summarize(Rotation { scope, skipped, notes, .. }: &Rotation, Server { directo
     notes.iter().for_each(|note| println!("{note}"));
     if scope.ca {
         let (copy, name) =
-            (kubectl::in_kube_directory("config"), admin_kubeconfig::name(directory, settings));
+            (kubeconfig::in_kube_directory("config"), admin_kubeconfig::name(directory, settings));
         if let Err(error) = kubeconfigs::refresh_copy(
             &copy,
             &directory.admin_conf(),

@@ -163,7 +163,7 @@ fn forward(text: &str) -> Result<Duration> {
         !text.starts_with('-'),
         "the clock moves only forward; `corten cluster reset` goes back to a snapshot"
     );
-    Ok(components::flags::duration(text.trim_start_matches('+'))?)
+    Ok(settings::flag_values::duration(text.trim_start_matches('+'))?)
 }
 
 pub fn run(command: Command) -> Result<ExitCode> {

@@ -12,9 +12,10 @@ use anyhow::{Context, Result, bail};
 use clap::Subcommand;
 use cri::containerd::Images;
 use cri::v1;
+use machine::container_runtime;
 use machine::resolve::data_dir_flag::DataDirFlag;
-use machine::{Directory, Settings, container_runtime};
 use serde::Serialize;
+use settings::{Directory, Settings};
 
 use super::Output;
 use progress::Bytes;

@@ -7,8 +7,8 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
+use cluster_backup::local_volumes::{self, LocalVolume, State};
 use machine::resolve::data_dir_flag::DataDirFlag;
-use membership::local_volumes::{self, LocalVolume, State};
 
 use super::local_server::{Server, block_on};
 use super::{Output, print_table};

@@ -4,8 +4,8 @@ use std::io::IsTerminal as _;
 
 use anyhow::{Result, ensure};
 use clap::Args;
+use cluster_backup::{Cluster, VolumeMove};
 use machine::preflight::require_root;
-use membership::backups::{Cluster, VolumeMove};
 
 use crate::commands::ask;
 use crate::commands::backup::{RepositoryFlags, guard_command};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use client::Client;
-use membership::local_volumes::{self, LocalVolume, State};
+use cluster_backup::local_volumes::{self, LocalVolume, State};
 use tokio::time::Instant;
 
 use super::{binary_size, move_command};

@@ -9,8 +9,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use client::{Client, Gvr, ListParams};
-use components::world::World;
 use diagnosis::{Report, Scope, Severity};
+use process::world::World;
 use tokio::runtime::Runtime;
 
 use self::this_machine::Machine;

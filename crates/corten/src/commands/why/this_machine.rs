@@ -5,15 +5,16 @@ use std::time::Duration;
 
 use anyhow::Result;
 use client::{Access, ApiResource, Client, Gvr, HttpTransport};
-use components::world::World;
 use diagnosis::{LocalNode, Report, Scope, ServerResponse};
 use jiff::Timestamp;
 use machine::certificates::worker;
-use machine::data_dir::known_servers::KnownServers;
-use machine::data_dir::pid_file;
-use machine::data_dir::run_record::RunRecord;
+use machine::node_address;
 use machine::preflight::require_root;
-use machine::{Directory, Role, Settings, node_address};
+use process::world::World;
+use settings::data_dir::known_servers::KnownServers;
+use settings::data_dir::pid_file;
+use settings::data_dir::run_record::RunRecord;
+use settings::{Directory, Role, Settings};
 use tokio::task::JoinSet;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

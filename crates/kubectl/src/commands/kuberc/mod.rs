@@ -6,6 +6,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use apimachinery::codec::yaml;
+use kubeconfig::replace;
 use tree::{Value, json};
 
 use crate::cli::{Args, Command};
@@ -14,8 +15,7 @@ use crate::flags::{self, DryRun};
 use crate::kuberc::preferences::{self, Location, PREFERENCE, VERSION};
 use crate::printer::Printer;
 use crate::settings::schema::UnknownFields;
-use crate::settings::{self, rewrite};
-use crate::{Context, Result, error, fail, out, outln, output};
+use crate::{Context, Result, error, fail, out, outln, output, settings};
 
 pub static COMMAND: Command = Command {
     description: "The kuberc holds aliases, defaults for flags, and which credential plugins may run.\n\
@@ -74,7 +74,7 @@ fn parse(bytes: &[u8], unknown: UnknownFields) -> Result<Value> {
 fn save(path: &Path, document: &Value, [before, after]: [&[u8]; 2]) -> Result<()> {
     let text = yaml::to_string(&PREFERENCE.conform(document, UnknownFields::Keep)?);
     let separator = if before.is_empty() { "" } else { "---\n" };
-    rewrite::replace(path, &[before, separator.as_bytes(), text.as_bytes(), after].concat(), 0o644)?;
+    replace::replace(path, &[before, separator.as_bytes(), text.as_bytes(), after].concat(), 0o644)?;
     outln!("Updated {}", path.display());
     Ok(())
 }

@@ -17,13 +17,12 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use cri::containerd::{Config, Credentials, Endpoint, Hosts, Tls};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use settings::options::NodeOptions;
+use settings::problems::Problem;
+use settings::{Directory, config_file};
 use tree::Value;
 
 pub use self::containerd_rewrites::replace_rewrites;
-use crate::data_dir::Directory;
-use crate::problems::Problem;
-use crate::settings::config_file;
-use crate::settings::options::NodeOptions;
 
 const SYSTEM_FILE: &str = "/etc/corten/registries.yaml";
 /// containerd's name for every registry without an entry of its own.
@@ -135,7 +134,7 @@ pub fn load(
     }
     let mut warnings = Vec::new();
     if let Some(path) = file(directory, node)? {
-        let (text, shown) = (components::text::read(&path)?, path.display());
+        let (text, shown) = (process::text::read(&path)?, path.display());
         entries.add_file(&text, path.parent().unwrap_or(&path)).with_context(|| shown.to_string())?;
         if !entries.credentials.is_empty()
             && path.metadata().is_ok_and(|it| it.permissions().mode() & 0o004 != 0)

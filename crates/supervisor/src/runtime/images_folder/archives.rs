@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use cri::containerd::{Error, Images};
-use machine::Directory;
-use machine::problems::{Problem, Problems};
+use settings::Directory;
+use settings::problems::{Problem, Problems};
 
 use super::listing::{File, Files, fingerprint};
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use client::Backoff;
 use image_store::Reference;
-use machine::Directory;
-use machine::problems::{Problem, Problems};
+use settings::Directory;
+use settings::problems::{Problem, Problems};
 use tokio::sync::watch;
 
 use super::listing::{File, Files};
@@ -89,7 +89,7 @@ fn read(path: &Path) -> Result<String> {
     let data = path.metadata().with_context(|| format!("reading {}", path.display()))?;
     ensure!(data.is_file(), "it is not a regular file");
     ensure!(data.len() <= MAX_FILE_BYTES, "it is larger than {} MiB", MAX_FILE_BYTES >> 20);
-    components::text::read(path)
+    process::text::read(path)
 }
 
 /// The full names of the images, and the mistakes.

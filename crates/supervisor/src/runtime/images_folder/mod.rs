@@ -11,13 +11,14 @@ use std::time::Duration;
 use addons::manifests::watch::FolderWatch;
 use anyhow::Result;
 use cri::containerd::Images;
-use machine::Directory;
-use machine::problems::{Problem, Problems};
+use settings::Directory;
+use settings::problems::{Problem, Problems};
 use tasks::Tasks;
 use tokio::sync::watch;
 
 use archives::Archives;
 use listing::{File, Files};
+
 pub use lists::pull;
 
 /// How soon the folder is read again when no event can be counted on.

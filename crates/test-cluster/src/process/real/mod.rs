@@ -8,8 +8,8 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, Result, bail, ensure};
-use components::environment::own_program;
 use image_store::shared::ClusterImages;
+use process::environment::own_program;
 use serde_json::{Value, json};
 use test_machine::relay::Relay;
 use test_machine::{CgroupParent, Machine, Switch, Uplink};

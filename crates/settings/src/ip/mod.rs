@@ -1,0 +1,4 @@
+//! IP families and CIDRs.
+
+pub mod dual_stack;
+pub mod ranges;
