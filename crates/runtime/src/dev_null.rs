@@ -42,8 +42,7 @@ fn mount_read_only() -> Result<File> {
     File::open(path).at("opening", path)
 }
 
-/// Gives the device back to root. crun still takes it under the monitor of an earlier release, which runs on
-/// after an upgrade, and for a container that mounts the node's `/dev`.
+/// Gives the device back to root. crun still takes it for a container that mounts the node's `/dev`.
 pub fn repair(host: &Host) {
     // There it belongs to the real root, which has no ID.
     if !host.is_in_user_namespace()

@@ -48,7 +48,7 @@ impl Host {
         let kernel: Vec<u32> =
             release.split(['.', '-']).take(2).filter_map(|part| part.parse().ok()).collect();
         Ok(Host {
-            boot_id: linux::sysctl::read("kernel/random/boot_id")?,
+            boot_id: boot_id()?,
             capabilities,
             min_oom_score_adj: if can_lower_score { -1000 } else { own_score },
             is_cgroup_v2: cgroups.version() == Version::V2,
@@ -67,4 +67,8 @@ impl Host {
             own_ids: is_in_user_namespace.then(|| (own_ids::users().clone(), own_ids::groups().clone())),
         })
     }
+}
+
+pub fn boot_id() -> Result<String> {
+    Ok(linux::sysctl::read("kernel/random/boot_id")?)
 }

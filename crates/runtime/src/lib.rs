@@ -39,6 +39,7 @@ use apimachinery::clock::{Clock as _, Entropy as _};
 
 pub use config::{Config, MonitorCommand};
 pub use error::Error;
+pub use monitor::obsolete::refuse_obsolete_monitor;
 pub use runtime::{Runtime, teardown};
 pub use sandbox::netns::{NETNS_DIR, share_netns_dir};
 pub use selinux::layer_label;

@@ -1,9 +1,8 @@
 //! The runtime's watch on the monitor: it starts one, and replaces one that has exited, hangs, or runs another program.
 
-use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -11,10 +10,9 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, sleep_until, 
 use tonic::Code;
 
 use crate::error::{Context as _, Error, Result};
-use crate::lock;
 use crate::monitor::client::{self, Connection};
 use crate::monitor::handover::{Handover, Identity, ProcessId};
-use crate::monitor::protocol::{self, Hello, Reply, Request};
+use crate::monitor::protocol::{Hello, Reply, Request};
 use crate::node::Node;
 use crate::task::Task;
 
@@ -28,58 +26,31 @@ const PARALLEL_CLEANUPS: usize = 8;
 pub struct Monitors {
     /// Whether a monitor is being watched. Locked while one is started.
     is_running: tokio::sync::Mutex<bool>,
-    /// The containers of a monitor with protocol 1, which cannot hand them over. It gets no new ones.
-    of_protocol_1: Mutex<BTreeSet<String>>,
-    protocol_1_process: Mutex<Option<ProcessId>>,
-}
-
-/// The monitors that an earlier runtime has left.
-pub struct RunningMonitors {
-    current: Option<(Connection, Hello)>,
-    protocol_1: Option<(Connection, Hello)>,
 }
 
 impl Node {
     fn handover(&self) -> Handover {
-        Handover(self.layout.oci_state(&self.host.boot_id).join("corten-monitor"))
+        Handover(self.layout.handover(&self.host.boot_id))
     }
 
-    fn protocol_1_socket(&self) -> PathBuf {
-        self.layout.state.join("monitor-1.sock")
-    }
-
-    /// Starts to watch. Call it before the records are read, so that an exit in between is seen twice rather than never.
-    pub async fn find_monitors(&self) -> Result<RunningMonitors> {
+    /// Starts to watch the monitor that the last runtime has left. Call it before the records are read, so that an exit in
+    /// between is seen twice rather than never.
+    pub async fn find_monitor(&self) -> Result<Option<(Connection, Hello)>> {
         let (socket, hello_timeout) =
             (self.layout.monitor_socket(), self.config.monitor.ping_interval * MAX_MISSED_PINGS);
         let known = self.handover().identity()?.map(|identity| identity.monitor).filter(|it| it.exists());
-        let mut current = match (known, client::watch(&socket)) {
-            (None, watching) => watching.await?,
+        match (known, client::watch(&socket)) {
+            (None, watching) => watching.await,
             (Some(monitor), watching) => match timeout(hello_timeout, watching).await {
-                Ok(found) => found?,
-                Err(_) => kill_hung(monitor).await.map(|()| None)?,
+                Ok(found) => found,
+                Err(_) => kill_hung(monitor).await.map(|()| None),
             },
-        };
-        if let Some(protocol_1) = current.take_if(|(_, hello)| hello.version < protocol::REPLACEABLE_VERSION)
-        {
-            std::fs::rename(&socket, self.protocol_1_socket()).at("renaming", &socket)?;
-            return Ok(RunningMonitors { current: None, protocol_1: Some(protocol_1) });
         }
-        Ok(RunningMonitors { current, protocol_1: client::watch(&self.protocol_1_socket()).await? })
     }
 
     /// Brings the loaded tasks up to date, and goes on watching.
-    pub async fn resume_monitors(
-        &self,
-        RunningMonitors { mut current, protocol_1 }: RunningMonitors,
-    ) -> Result<()> {
+    pub async fn resume_monitor(&self, mut current: Option<(Connection, Hello)>) -> Result<()> {
         let mut is_running = self.monitors.is_running.lock().await;
-        if let Some((connection, hello)) = protocol_1 {
-            self.apply_hello(&hello)?;
-            *lock(&self.monitors.protocol_1_process) = ProcessId::of(hello.pid as i32);
-            *lock(&self.monitors.of_protocol_1) = hello.containers;
-            self.tasks.job("monitor", self.shared().watch_protocol_1(connection));
-        }
         let program = &self.config.monitor.program;
         let is_to_be_replaced = |hello: &Hello| {
             let warn = |error: &Error| {
@@ -99,20 +70,15 @@ impl Node {
         Ok(())
     }
 
-    /// Sends a request to the monitor of the container `id`, and waits for the first reply.
-    pub async fn ask_monitor(&self, id: &str, request: &Request) -> Result<(Connection, Reply)> {
-        let mut connection = self.connect_to_monitor(id).await?;
+    /// Sends a request to the monitor, and waits for the first reply.
+    pub async fn ask_monitor(&self, request: &Request) -> Result<(Connection, Reply)> {
+        let mut connection = self.connect_to_monitor().await?;
         let reply = connection.ask(request).await?;
         Ok((connection, reply))
     }
 
     /// Starts the monitor, unless it is running.
-    pub async fn connect_to_monitor(&self, id: &str) -> Result<Connection> {
-        if lock(&self.monitors.of_protocol_1).contains(id) {
-            return Connection::connect(&self.protocol_1_socket())
-                .await
-                .context("connecting to the container monitor");
-        }
+    pub async fn connect_to_monitor(&self) -> Result<Connection> {
         let deadline = Instant::now() + EXIT_TIMEOUT;
         loop {
             let mut is_running = self.monitors.is_running.lock().await;
@@ -131,18 +97,15 @@ impl Node {
         }
     }
 
-    /// Waits until all monitors have exited. They do once they have neither a container nor a runtime.
-    pub async fn wait_for_monitors(&self) -> Result<()> {
+    /// Waits until the monitor has exited. It does once it has neither a container nor a runtime.
+    pub async fn wait_for_monitor(&self) -> Result<()> {
         let current = self.handover().identity()?.map(|Identity { monitor, reaper }| [monitor, reaper]);
-        let protocol_1 = *lock(&self.monitors.protocol_1_process);
-        for process in current.into_iter().flatten().chain(protocol_1) {
+        for process in current.into_iter().flatten() {
             timeout(EXIT_TIMEOUT, process.ended())
                 .await
                 .context("waiting for the container monitor to exit")??;
         }
-        for socket in [self.layout.monitor_socket(), self.protocol_1_socket()] {
-            let _ = std::fs::remove_file(socket);
-        }
+        let _ = std::fs::remove_file(self.layout.monitor_socket());
         Ok(())
     }
 
@@ -178,8 +141,7 @@ impl Node {
         let (connection, hello) = monitor.unzip();
         let hello = hello.unwrap_or_default();
         self.apply_hello(&hello)?;
-        let of_protocol_1 = lock(&self.monitors.of_protocol_1).clone();
-        self.lose_tasks(|id| !hello.containers.contains(id) && !of_protocol_1.contains(id)).await;
+        self.lose_tasks(|id| !hello.containers.contains(id)).await;
         let Some(connection) = connection else { return Ok(false) };
         self.spawn_watch(connection, ProcessId::of(hello.pid as i32));
         Ok(true)
@@ -301,21 +263,6 @@ impl Node {
             sleep(RETRY_DELAY).await;
             is_running = self.monitors.is_running.lock().await;
         }
-    }
-
-    /// Such a monitor exits when its last container has, and this connection is closed.
-    async fn watch_protocol_1(self: Arc<Node>, mut connection: Connection) {
-        while !lock(&self.monitors.of_protocol_1).is_empty()
-            && let Ok(reply) = connection.reader.reply().await
-        {
-            if let Reply::Exited { id, .. } = &reply {
-                lock(&self.monitors.of_protocol_1).remove(id);
-            }
-            self.apply_reply(reply);
-        }
-        drop(connection);
-        let left = std::mem::take(&mut *lock(&self.monitors.of_protocol_1));
-        self.lose_tasks(|id| left.contains(id)).await;
     }
 }
 

@@ -130,10 +130,10 @@ impl Node {
             events: broadcast::channel(EVENT_BACKLOG).0,
             monitors: Monitors::default(),
         });
-        let monitors = node.find_monitors().await?;
+        let monitor = node.find_monitor().await?;
         node.load_records()?;
         node.tasks().iter().try_for_each(|task| task.load())?;
-        node.resume_monitors(monitors).await?;
+        node.resume_monitor(monitor).await?;
         node.remove_leftovers().await?;
         Ok(node)
     }

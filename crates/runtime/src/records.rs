@@ -62,6 +62,11 @@ impl Layout {
         self.state.join("oci").join(boot_id)
     }
 
+    /// What a monitor leaves for its successor.
+    pub fn handover(&self, boot_id: &str) -> PathBuf {
+        self.oci_state(boot_id).join("corten-monitor")
+    }
+
     /// The files of processes that are being started in running containers.
     pub fn exec_files(&self) -> PathBuf {
         self.scratch.join("exec")

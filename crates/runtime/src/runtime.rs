@@ -108,7 +108,7 @@ async fn remove_all(node: &Arc<Node>) -> Result<()> {
     results.into_iter().collect::<Result<()>>()?;
 
     node.shut_down().await;
-    node.wait_for_monitors().await?;
+    node.wait_for_monitor().await?;
     let _ = std::fs::remove_file(&node.config.socket);
     files::remove_tree(&node.layout.oci_state(&node.host.boot_id))?;
     files::remove_tree(&node.layout.scratch)
@@ -121,6 +121,8 @@ async fn open(config: Config, tasks: &Tasks) -> Result<(Arc<Node>, (DropGuard, F
         scratch: prepare(&config.scratch)?,
     };
     let lock = lock(&layout.root.join("lock")).await?;
+    let (root, state) = (layout.root.clone(), layout.state.clone());
+    linux::run_blocking(move || crate::refuse_obsolete_monitor(&root, &state)).await?;
     for dir in ["sandboxes", "containers"] {
         files::create_dir(&layout.root.join(dir), 0o700)?;
     }

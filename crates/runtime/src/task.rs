@@ -96,7 +96,7 @@ impl Task {
     /// Creates and starts the container. After an error it has exited.
     pub async fn start(&self, node: &Node, tty: bool, stdin: bool, options: ContainerOptions) -> Result<()> {
         // Before it counts as launched: a monitor that is started later would not know it, and must not get it.
-        let mut connection = node.connect_to_monitor(&self.id).await?;
+        let mut connection = node.connect_to_monitor().await?;
         let options = ContainerOptions {
             record_dir: self.record_dir.clone(),
             cgroup: self.cgroup.path.clone(),
@@ -132,9 +132,9 @@ impl Task {
             return self.oci.run(&["kill", &self.id, &signal.to_string()]).await;
         }
         let request = Request::Signal { id: self.id.clone(), signal };
-        match node.ask_monitor(&self.id, &request).await {
+        match node.ask_monitor(&request).await {
             // The monitor may have been replaced meanwhile.
-            Err(_) => node.ask_monitor(&self.id, &request).await.map(drop),
+            Err(_) => node.ask_monitor(&request).await.map(drop),
             Ok(_) => Ok(()),
         }
     }

@@ -116,6 +116,7 @@ fn preview(of_cluster: Option<&str>, words: &[OsString]) -> Result<ExitCode> {
     let cluster_settings = of_cluster.map(serde_json::from_str).transpose()?;
     let flags = up_flags::Flags { cluster_settings, ..up_flags::Flags::parse(words)? };
     let directory = flags.which.directory()?;
+    machine::container_runtime::builtin::refuse_obsolete_monitor(&directory)?;
     let settings = resolve::resolve(&directory, directory.settings()?.as_ref(), &flags)?;
     machine::preflight::check_machine(&settings)?;
     println!("{}", serde_json::to_string(&Preview::new(&settings, &flags.sources))?);

@@ -57,6 +57,7 @@ pub fn restart(flags: RestartFlags) -> Result<ExitCode> {
     require_root("corten restart")?;
     let which = flags.which.or_service()?;
     let directory = which.directory()?;
+    machine::container_runtime::builtin::refuse_obsolete_monitor(&directory)?;
     let (service, _notice) = (Service::of(&directory), RestartNotice::post(&directory));
     if service.is_none()
         && let Some(unit) = pid_file::running(&directory.pid_file())?.and_then(units::supervising)

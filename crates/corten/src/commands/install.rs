@@ -64,6 +64,7 @@ pub fn install(own: Flags) -> Result<ExitCode> {
         }
     }
     refuse_another_service(manager, &directory)?;
+    machine::container_runtime::builtin::refuse_obsolete_monitor(&directory)?;
 
     let mut arguments = flags.sources.command_line();
     if flags.sources.config.is_some() && flags.sources.is_from_file("data-dir") {

@@ -44,6 +44,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
             directory.as_flag()
         );
     }
+    container_runtime::builtin::refuse_obsolete_monitor(&directory)?;
     reserve::release_if_disk_is_full(&directory);
     if must_join {
         flags.join.save_pending(&directory)?;

@@ -64,6 +64,12 @@ pub fn base_config(directory: &Directory, settings: &Settings) -> runtime::Confi
     }
 }
 
+/// Fails while the runtime could not start without losing containers. Call it before anything is stopped or migrated.
+pub fn refuse_obsolete_monitor(directory: &Directory) -> Result<()> {
+    let root = directory.builtin_runtime();
+    Ok(runtime::refuse_obsolete_monitor(&root.join("pods"), &root.join("run"))?)
+}
+
 /// Checks the settings and the files that they name, and returns the problems that do not stop a start.
 pub fn check(directory: &Directory, node: &NodeOptions, mirrors: &[String]) -> Result<Vec<Problem>> {
     if let Some(flag) = choice::containerd_flag(node) {

@@ -1,8 +1,7 @@
 //! Gives each pod on the bridge a filter that drops what it sends from other addresses than its own.
 //!
-//! The built-in runtime adds the filter when it creates the interface. This is for the pods of other runtimes,
-//! and for those that an earlier release started. A port's addresses are read once, normally before the pod has
-//! a container that could change them.
+//! The built-in runtime adds the filter when it creates the interface. This is for the pods of other runtimes.
+//! A port's addresses are read once, normally before the pod has a container that could change them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -22,7 +22,7 @@ const ZONE: &str = "--zone=trusted";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Access {
     NoZone,
-    /// In the zone `trusted`, without our rules: by the administrator's choice, or from an earlier release.
+    /// In the zone `trusted`, without our rules, as the administrator may have set it.
     WholeHost,
     Limited,
     /// The administrator has chosen another zone, which stays.

@@ -43,7 +43,7 @@ impl Container {
         launch.command.extend(tty.then(|| "--tty".to_owned()));
         launch.oom_score_adj = process["oomScoreAdj"].as_i64().and_then(|score| score.try_into().ok());
         let request = Request::Launch(Box::new(Launch { tty, stdin, kill_on_disconnect, ..launch }));
-        let reply = node.ask_monitor(&self.task.id, &request).await;
+        let reply = node.ask_monitor(&request).await;
         crate::dev_null::repair(&node.host);
         // No monitor has got it, and so none removes it.
         match reply.inspect_err(|_| drop(std::fs::remove_file(&path)))? {
@@ -90,6 +90,6 @@ impl Container {
 
     pub async fn attach(&self, node: &Node) -> Result<Connection> {
         self.check_running()?;
-        Ok(node.ask_monitor(&self.task.id, &Request::Attach { id: self.task.id.clone() }).await?.0)
+        Ok(node.ask_monitor(&Request::Attach { id: self.task.id.clone() }).await?.0)
     }
 }

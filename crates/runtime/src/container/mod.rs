@@ -208,7 +208,7 @@ impl Container {
 
     pub async fn reopen_log(&self, node: &Node) -> Result<()> {
         self.check_running()?;
-        node.ask_monitor(&self.task.id, &Request::ReopenLog { id: self.task.id.clone() }).await.map(drop)
+        node.ask_monitor(&Request::ReopenLog { id: self.task.id.clone() }).await.map(drop)
     }
 
     pub fn state(&self) -> ContainerState {

@@ -19,7 +19,7 @@ use crate::error::{Context as _, Error, Result};
 use crate::files::{self, SocketPath};
 use crate::records::Layout;
 
-const HELLO_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub enum Event {
     Stdout(Vec<u8>),
@@ -108,7 +108,9 @@ pub async fn watch(socket: &Path) -> Result<Option<(Connection, Hello)>> {
     };
     let hello = tokio::time::timeout(HELLO_TIMEOUT, connection.ask(&Request::Watch)).await;
     match hello.at("the container monitor does not respond on", socket)? {
-        Ok(Reply::Hello(hello)) if hello.version <= protocol::VERSION => Ok(Some((connection, hello))),
+        Ok(Reply::Hello(hello)) if hello.version == protocol::VERSION => Ok(Some((connection, hello))),
+        // It has no container, or the runtime would not have started. It exits with this connection.
+        Ok(Reply::Hello(hello)) if hello.version < protocol::VERSION => Ok(None),
         // It was about to exit.
         Err(_) if Connection::connect(socket).await.is_err() => Ok(None),
         _ => Err(Error::failed(

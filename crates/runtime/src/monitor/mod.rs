@@ -11,6 +11,7 @@ pub(crate) mod client;
 pub(crate) mod handover;
 mod launch;
 mod log;
+pub(crate) mod obsolete;
 mod poll;
 mod process;
 pub(crate) mod protocol;

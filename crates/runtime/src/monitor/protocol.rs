@@ -3,8 +3,8 @@
 //! A frame is one byte for its [`Kind`], four for the length (big-endian), and the payload. Each connection
 //! starts with one [`Request`], which decides what follows.
 //!
-//! A monitor is still running after an upgrade, so the runtime must be able to use every older [`VERSION`].
-//! Both sides ignore fields that they do not know.
+//! A monitor is still running after an upgrade, so the runtime must be able to use that of the previous release.
+//! Both sides ignore fields that they do not know. `obsolete.rs` refuses a monitor with an older [`VERSION`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -13,10 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::records::{Exit, Start};
 
-/// Version 2 adds `Ping`, `Retire`, `log_limits` and the handover.
 pub const VERSION: u32 = 2;
-/// The first version whose monitor can be replaced.
-pub const REPLACEABLE_VERSION: u32 = 2;
 const HEADER_BYTES: usize = 5;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,7 +67,6 @@ pub struct Launch {
     /// `run` or `exec`, with its options. The monitor adds those for the PID file and the console, and the ID.
     pub command: Vec<String>,
     /// `create` takes the place of `run`, and `start` follows it.
-    #[serde(default)]
     pub starts_separately: bool,
     /// With various extensions, the path of temporary files. The monitor removes them, `.json` included.
     pub scratch: PathBuf,
@@ -172,14 +168,9 @@ mod tests {
 
     #[test]
     fn version_2_is_unchanged() {
-        let requests = serde_json::to_string(&[Request::Ping, Request::Retire]).unwrap();
-        assert_eq!(requests, r#"[{"type":"Ping"},{"type":"Retire"}]"#);
-    }
-
-    #[test]
-    fn version_1_is_unchanged() {
         let requests = concat!(
-            r#"[{"type":"Watch"},{"type":"Launch","id":"c","program":"/runc","options":["--root","/r"],"#,
+            r#"[{"type":"Watch"},{"type":"Ping"},{"type":"Retire"},"#,
+            r#"{"type":"Launch","id":"c","program":"/runc","options":["--root","/r"],"#,
             r#""command":["run"],"starts_separately":false,"#,
             r#""scratch":"/b/init","tty":false,"stdin":true,"container":{"record_dir":"/c","#,
             r#""log":"/0.log","cgroup":"/pod/c","stdin_once":true,"shares_pids":false},"#,
@@ -190,7 +181,7 @@ mod tests {
         let parsed: Vec<Request> = serde_json::from_str(requests).unwrap();
         assert_eq!(serde_json::to_string(&parsed).unwrap(), requests);
         let replies = concat!(
-            r#"[{"type":"Hello","version":1,"pid":5,"containers":["c"],"exits":{}},"#,
+            r#"[{"type":"Hello","version":2,"pid":5,"containers":["c"],"exits":{}},"#,
             r#"{"type":"Started","id":"c","start":{"pid":6,"started_at":1}},"#,
             r#"{"type":"Exited","id":"c","exit":{"code":0,"finished_at":2,"oom_killed":false,"error":null}},"#,
             r#"{"type":"Done"},{"type":"Failed","message":"no"}]"#,

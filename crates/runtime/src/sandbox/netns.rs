@@ -46,7 +46,7 @@ pub fn pin(namespace: &Path, path: &Path) -> Result<()> {
     Ok(linux::mount::bind(namespace, path, Bind::default())?)
 }
 
-/// Succeeds if there is no pin, as after a reboot, or for a pod that an earlier release has started.
+/// Succeeds if there is no pin, as after a reboot.
 pub fn unpin(path: &Path) {
     while linux::mount::unmount_lazily(path).is_ok() {}
     // The pod has no interface any more, so this must not keep it from stopping.

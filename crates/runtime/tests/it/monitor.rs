@@ -1,12 +1,14 @@
 //! Containers outlive their monitor, whether it is killed, hangs or is upgraded.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cri::v1::ContainerState;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::task::JoinHandle;
 
 use crate::fixture::{Fixture, Pod, bind, container, eventually, processes_named, texts};
 
@@ -204,4 +206,64 @@ async fn an_upgrade_keeps_a_monitor_that_cannot_hand_over_a_container() {
     print(&node, "a");
     assert_eq!(node.exited(&job).await.exit_code, 7);
     node.finish().await;
+}
+
+/// Greets each client as a monitor with protocol 1 does, until the task is aborted.
+fn mock_protocol_1(socket: &Path, containers: &[&str]) -> JoinHandle<()> {
+    let _ = fs::remove_file(socket);
+    let listener = tokio::net::UnixListener::bind(socket).unwrap();
+    let hello =
+        format!(r#"{{"type":"Hello","version":1,"pid":77,"containers":{containers:?},"exits":{{}}}}"#);
+    let frame = [&[3][..], &(hello.len() as u32).to_be_bytes(), hello.as_bytes()].concat();
+    tokio::spawn(async move {
+        loop {
+            let (mut client, _) = listener.accept().await.unwrap();
+            let mut request = [0; 21];
+            client.read_exact(&mut request).await.unwrap();
+            assert_eq!(&request, b"\x03\0\0\0\x10{\"type\":\"Watch\"}");
+            client.write_all(&frame).await.unwrap();
+        }
+    })
+}
+
+#[tokio::test]
+async fn no_runtime_starts_while_a_monitor_with_protocol_1_runs_containers() {
+    let Some(mut node) = Fixture::new().await else { return };
+    let mut config = node.pod_config("web");
+    config.metadata.as_mut().unwrap().namespace = "shop".into();
+    let pod = node.pod(config).await;
+    let job = start_printer(&node, &pod, "job", "a", false).await;
+    node.stop_runtime().await;
+
+    let socket = node.path("state/monitor-1.sock");
+    let mock = mock_protocol_1(&socket, &[&job, &pod.id]);
+    let start = runtime::Runtime::build(node.config.clone(), &tasks::Tasks::default()).await;
+    for error in [start.err().unwrap(), runtime::teardown(node.config.clone()).await.unwrap_err()] {
+        let message = error.to_string();
+        assert!(message.contains("(process 77)") && message.contains("over: shop/web. Delete"), "{message}");
+    }
+
+    // Its socket stays when it exits.
+    mock.abort();
+    assert!(mock.await.unwrap_err().is_cancelled());
+    node.start_runtime().await;
+    print(&node, "a");
+    assert_eq!(node.exited(&job).await.exit_code, 7);
+    assert_eq!(texts(&node.path("logs/job.log")), ["a"]);
+    node.finish().await;
+}
+
+#[tokio::test]
+async fn a_monitor_with_protocol_1_is_refused_at_either_socket_unless_it_is_idle() {
+    for name in ["monitor.sock", "monitor-1.sock"] {
+        for (containers, is_refused) in [(&["c1"][..], true), (&[][..], false)] {
+            let dir = tempfile::tempdir().unwrap();
+            let state = dir.path().to_owned();
+            let mock = mock_protocol_1(&state.join(name), containers);
+            let result = linux::run_blocking(move || runtime::refuse_obsolete_monitor(&state, &state)).await;
+            assert_eq!(result.is_err(), is_refused, "{name}: {result:?}");
+            assert!(result.err().is_none_or(|error| error.to_string().contains("over: c1. Delete")));
+            mock.abort();
+        }
+    }
 }
