@@ -11,9 +11,6 @@ use crate::manifests::COMPONENTS;
 
 /// Where the archive is stored until it is imported.
 pub const ARCHIVE: &str = "kubeadm-images.tar";
-/// What the add-ons of a cluster from release 0.2 name, also after its upgrades.
-const FIRST_ADD_ON_IMAGES: [&str; 2] =
-    ["corten.local/kube-proxy:v1.36.2", "corten.local/cluster-dns:v1.36.2"];
 
 pub struct Runtime {
     pub client: cri::Client,
@@ -62,7 +59,6 @@ impl Runtime {
     /// The names under which add-ons run this machine's program.
     pub async fn add_on_names(&self, cluster: &Cluster, is_worker: bool) -> Result<Vec<String>> {
         let mut names = Vec::from(components::ADD_ONS.map(components::add_on));
-        names.extend(FIRST_ADD_ON_IMAGES.map(str::to_owned));
         // A worker needs no registry in upstream's cluster either.
         let proxy = cluster.proxy_image();
         if is_worker && cluster.image_repository == UPSTREAM_REPOSITORY {

@@ -72,6 +72,27 @@ fn until_pods_are_ready(machine: &IsolatedMachine, count: usize) {
     eventually("all pods are ready", || machine.sh(script).is(&count.to_string()));
 }
 
+/// Release 0.2 gave the add-ons images with a version, which they have kept through later upgrades.
+fn migrate_add_on_images(machine: &IsolatedMachine) {
+    step("add-ons whose image names a version get the node's image");
+    let for_both = |script: &str| {
+        let prelude = "name=${object#*/}; image=corten.local/$name";
+        machine
+            .sh(&format!(
+                "for object in daemonset/kube-proxy deployment/cluster-dns; do {prelude}; {script}; done"
+            ))
+            .ok()
+    };
+    let wait = "kubectl rollout status -n kube-system $object --timeout=2m";
+    for_both("ctr -n k8s.io images tag $image:node $image:v1.36.2");
+    for_both(&format!("kubectl set image -n kube-system $object $name=$image:v1.36.2; {wait}"));
+    machine.sh("next/kubeadm upgrade node; rm -rf /etc/kubernetes/tmp").ok();
+    for_both(wait);
+    for_both("kubectl get -n kube-system $object -o jsonpath='{.spec.template.spec.containers[0].image} '")
+        .is("corten.local/kube-proxy:node corten.local/cluster-dns:node")
+        .unwrap();
+}
+
 #[test]
 fn kubeadm_creates_a_cluster_and_resets_it() {
     let Some(switch) = Switch::new() else { return };
@@ -124,6 +145,7 @@ fn kubeadm_creates_a_cluster_and_resets_it() {
         machine
             .sh("corten etcdutl snapshot status /etc/kubernetes/tmp/*/etcd.db; rm -r /etc/kubernetes/tmp")
             .ok();
+        migrate_add_on_images(&machine);
     }
 
     step("reset");

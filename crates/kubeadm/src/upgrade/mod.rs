@@ -12,6 +12,7 @@
 //! - A run that was cut off can be repeated.
 //! - The running program keeps its image, and the add-ons keep theirs, until the new control plane works.
 
+mod add_on_images;
 mod changes;
 mod machine;
 mod node;
@@ -169,6 +170,10 @@ impl<'a> Plan<'a> {
             self.upgrade_objects().await?;
         }
         node::upgrade(&self, &backup).await?;
+        // Only now, so that their new pods on this machine run this program.
+        if is_control_plane {
+            add_on_images::migrate(&self.client).await?;
+        }
         println!("\n{} is upgraded.", self.machine.name);
         if is_control_plane {
             println!(

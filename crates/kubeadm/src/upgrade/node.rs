@@ -83,6 +83,10 @@ async fn restart_add_ons(plan: &Plan<'_>, has_own_proxy: bool) -> Result<()> {
         let was_ready = ready_container(plan, pod).await.is_ok();
         client.stop_container(&container.id, STOP_GRACE).await.with_context(|| format!("stopping {pod}"))?;
         let is_replaced = async || {
+            // Its controller may be replacing the pod.
+            if plan.client.get::<Pod>(SYSTEM, pod).await.is_err_and(|error| error.is_not_found()) {
+                return Ok(());
+            }
             ensure!(!ready_container(plan, pod).await?.ends_with(&container.id), "it has not restarted");
             anyhow::Ok(())
         };
