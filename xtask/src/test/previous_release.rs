@@ -6,8 +6,8 @@ use anyhow::{Context, Result};
 
 use crate::run::{command, run, target};
 
-/// 0.2.0. The data of every release is tested in `crates/corten/tests/e2e/migration.rs`.
-const PREVIOUS_RELEASE: &str = "47815afd";
+/// 0.3.0. The data of every release is tested in `crates/corten/tests/e2e/migration.rs`.
+const PREVIOUS_RELEASE: &str = "011599c8";
 
 /// Builds it in a git worktree, once.
 pub fn build() -> Result<PathBuf> {

@@ -77,7 +77,7 @@ impl Drop for SetOnDrop<'_> {
 
 /// `cargo xtask test --full` builds the previous release.
 #[test]
-fn three_servers_of_the_previous_release_move_on_only_together() {
+fn three_servers_of_the_previous_release_are_upgraded_and_move_on_together() {
     if !prerequisites::has_builtin_store() || !prerequisites::is_full_run() {
         return;
     }
@@ -95,8 +95,9 @@ fn three_servers_of_the_previous_release_move_on_only_together() {
     };
     let until_voters = |server: &Host| server.until_servers("a:voter b:voter c:voter");
 
-    step("three servers and a worker of the previous release");
+    step("three servers and a worker of the previous release, which emulate the older version");
     a.release(&old, &["up"], &["--detach", "--node-name", "a", "--node-ip", &a.address]).ok();
+    a.release(&old, &["config", "set"], &[&format!("emulated-version={}", Release::OLDEST)]).ok();
     for (host, flags) in [(b, &["--control-plane"][..]), (c, &["--control-plane"]), (worker, &[])] {
         let line = a.release(&old, &["token", "create"], flags).ok().out;
         let words = line.split_whitespace().skip(2).chain(["--detach", "--node-name", &host.name]);
@@ -122,16 +123,14 @@ fn three_servers_of_the_previous_release_move_on_only_together() {
             assert_eq!(served(server), Ok(Release::OLDEST));
             assert!(!keeps_new_fields(server));
         }
-        eventually("the status names the last server", || {
-            Some(a.corten(&["status"], &[]))
-                .filter(|it| !it.out.contains("upgrade or remove c"))
-                .map_or(Ok(()), Err)
-        });
+        assert_eq!(served(c), Ok(Release::OLDEST));
         a.kubectl(&["create", "-f", "-"], POLICY).ok();
         c.kubectl(&["get", "mutatingadmissionpolicy", "new", "-o", "yaml"], "").ok().has(&["JSONPatch"]);
 
-        step("with the third one, all move on");
+        step("with the third one upgraded, all move on");
         c.corten(&["restart"], &[]).ok();
+        until_voters(c);
+        a.corten(&["config", "unset"], &["emulated-version"]).ok();
         for server in [c, a, b] {
             until_serves(server, Release::BINARY);
         }

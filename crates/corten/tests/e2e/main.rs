@@ -81,5 +81,6 @@ mod tunnel;
 mod undo;
 mod undo_namespace;
 mod unprivileged;
+mod upgrade;
 mod volumes;
 mod why;

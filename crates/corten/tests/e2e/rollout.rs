@@ -33,15 +33,15 @@ fn get(address: &str) -> Result<(), String> {
 }
 
 /// Each machine has its own, since an upgrade replaces it.
-fn program(host: &Host) -> PathBuf {
+pub fn program(host: &Host) -> PathBuf {
     host.dir.with_extension("bin").join("corten")
 }
 
-fn has_build(path: &Path, build: &str) -> bool {
+pub fn has_build(path: &Path, build: &str) -> bool {
     std::fs::read(path).unwrap().ends_with(format!("# {build}\n").as_bytes())
 }
 
-fn running_program(host: &Host) -> PathBuf {
+pub fn running_program(host: &Host) -> PathBuf {
     format!("/proc/{}/exe", std::fs::read_to_string(host.dir.join("corten.pid")).unwrap().trim()).into()
 }
 

@@ -77,7 +77,7 @@ fn faults() -> Vec<(Fault, usize)> {
     states.skip(1).take(100).map(|state| each[(state >> 33) as usize % each.len()]).collect()
 }
 
-fn web_page(address: &str) -> Result<(), String> {
+pub fn web_page(address: &str) -> Result<(), String> {
     let url = format!("http://{address}/");
     run(Command::new("curl").args(["-sS", "--noproxy", "*", "--max-time", "10", &url]), "")
         .is("up")
@@ -86,7 +86,7 @@ fn web_page(address: &str) -> Result<(), String> {
 }
 
 #[track_caller]
-fn until_output(server: &Host, args: &[&str], expected: &str) {
+pub fn until_output(server: &Host, args: &[&str], expected: &str) {
     eventually(&args.join(" "), || server.kubectl(args, "").is(expected));
 }
 
@@ -242,58 +242,6 @@ fn a_witness_votes_and_one_survivor_recovers_the_cluster() {
     a.join(&b.token(&["--control-plane"])).ok().has(&["former store is kept"]);
     b.until_servers("a:learner b:voter");
     has_secret(a);
-}
-
-/// `cargo xtask test --full` builds the previous release.
-#[test]
-fn a_cluster_of_the_previous_release_is_upgraded_and_grows() {
-    if !prerequisites::has_builtin_store() || !prerequisites::is_full_run() {
-        return;
-    }
-    let Some(previous) = prerequisites::variable("CORTEN_PREVIOUS_RELEASE") else { return };
-    let Some(lan) = Lan::new(&["a", "b", "c", "w"]) else { return };
-    let [a, b, c, worker] = &lan.hosts[..] else { unreachable!() };
-    let old = lan.directory.path().join("corten").display().to_string();
-    std::fs::copy(previous, &old).unwrap();
-    let run_job = |server: &Host, name: &str| {
-        let job = JOB.replace("NAME", name);
-        eventually("a Job is created", || {
-            server.kubectl(&["apply", "--validate=false", "-f", "-"], &job).done()
-        });
-        until_output(server, &["get", "job", name, "-o", "jsonpath={.status.succeeded}"], "1");
-    };
-    let containers = |server: &Host| {
-        let path = "jsonpath={.items[*].status.containerStatuses[*]['containerID', 'restartCount']}";
-        server.kubectl(&["get", "pods", "-l", "app=web", "-o", path], "").ok().out
-    };
-
-    step("the previous release, with an invited node");
-    a.release(&old, &["up"], &["--detach", "--node-name", "a", "--node-ip", &a.address]).ok();
-    let invitation = lan.directory.path().join("node.conf").display().to_string();
-    std::fs::write(&invitation, a.release(&old, &["invite"], &["w", &worker.address]).ok().out).unwrap();
-    worker.release(&old, &["join"], &["--detach", &invitation]).ok();
-    a.kubectl(&["apply", "-f", "-"], WEB).ok();
-    until_output(a, &["get", "deployment", "web", "-o", "jsonpath={.status.readyReplicas}"], "2");
-    let before = containers(a);
-
-    step("the server is upgraded, and works with the old node");
-    a.corten(&["restart"], &[]).ok();
-    run_job(a, "mixed");
-
-    step("the node is upgraded");
-    worker.corten(&["restart"], &[]).ok();
-    run_job(a, "upgraded");
-
-    step("the cluster grows, and the node outlives the server that invited it");
-    for server in [b, c] {
-        server.join(&a.token(&["--control-plane"])).ok();
-    }
-    c.until_servers("a:voter b:voter c:voter");
-    a.kill();
-    run_job(b, "grown");
-    web_page(&format!("{}:30080", worker.address)).unwrap();
-    assert_eq!(containers(b), before);
-    a.release(&old, &["up"], &["--detach"]).fails().has(&["has format 3", "nothing was changed"]);
 }
 
 #[test]

@@ -58,18 +58,18 @@ fn start_guest(scenario: &Scenario) -> Result<Guest> {
     Ok(guest)
 }
 
-/// That release labels nothing, and under this policy runs containers only from root's shell.
+/// The upgrade also turns the labels on, so it meets a container, layers and a volume that have none.
 fn upgrade(guest: &Guest, Scenario { previous, .. }: &Scenario) -> Result<()> {
     const WITNESS: &str = "deployment/witness";
     let process = || guest.sh("pid=$(pgrep -xf 'sleep 1000000'); echo $pid; ps -o label= $pid");
     guest.put(&previous.clone().map_or_else(previous_release::build, Ok)?, "/root/corten")?;
-    bare::start(guest, "/root/corten up --detach")?;
+    bare::start(guest, "/root/corten up --detach --selinux=false")?;
     bare::create(guest, "witness.yaml", &[])?;
     eventually("the witness runs", || bare::exec(guest, WITNESS, "echo earlier >/data/file"))?;
     let before = process()?;
     ensure!(!before.contains("container_t"), "the previous release has labelled it: {before}");
 
-    guest.sh("corten install")?;
+    guest.sh("corten install --selinux=true")?;
     guest.expect("corten check || true", "ok: SELinux: enforcing")?;
     guest.expect(&format!("stat -c %C {DATA}/cluster.json"), "container_var_lib_t")?;
     guest.expect(&format!("stat -c %C {DATA}/snapshots"), "container_var_lib_t")?;
