@@ -1,7 +1,7 @@
 //! The built-in kinds of Kubernetes v1.37, as tables and as typed structs. The counterpart of `k8s.io/api`.
 //!
 //! The typed structs are re-exported from k8s-openapi: `api::core::v1::Pod`, `api::meta::v1::ObjectMeta`. No
-//! other crate depends on k8s-openapi directly. Deserialize them with [`Read`], so that the binary contains
+//! other crate depends on k8s-openapi directly. Decode and encode them with [`Read`], so that the binary contains
 //! that code only once.
 //!
 //! The tables are [`schema`] (the field plan of every type), [`resources`] (which resources are served,
@@ -14,7 +14,7 @@ pub mod labels;
 mod read;
 mod tables;
 
-pub use descriptions::{Description, Descriptions};
+pub use descriptions::Description;
 pub use read::Read;
 pub use tables::{object_type, resource, resources, schema, table_texts};
 

@@ -1,17 +1,12 @@
 //! Compares two states of an object.
 
-use std::time::Duration;
-
 use apimachinery::codec::yaml;
 use ordered::CollectOrdered;
-use similar::TextDiff;
 use tree::Value;
 
-use crate::{remove, remove_if_empty};
+use crate::{diff_lines, remove, remove_if_empty};
 
 pub(crate) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
-/// After this, a diff is still correct, but may be longer than needed.
-const TIMEOUT: Duration = Duration::from_millis(200);
 const MAX_PATHS: usize = 20;
 
 /// The unified diff of two objects' YAML, as hunks without file headers. `Null` is an absent object.
@@ -22,11 +17,6 @@ pub fn diff(before: &Value, after: &Value) -> String {
     let [before, after] = compared(before, after)
         .map(|state| if state.is_null() { String::new() } else { yaml::to_string(&state) });
     diff_lines(&before, &after)
-}
-
-/// The unified diff of two texts, as hunks without file headers.
-pub fn diff_lines(before: &str, after: &str) -> String {
-    TextDiff::configure().timeout(TIMEOUT).diff_lines(before, after).unified_diff().to_string()
 }
 
 /// The paths of the first fields that differ, such as `spec.containers[0].image`.

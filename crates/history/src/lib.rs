@@ -6,6 +6,7 @@
 //! It selects and orders them as the restore of a backup does, with [`namespace_plan`].
 
 mod diff;
+mod line_diff;
 mod list;
 mod merge;
 mod namespace;
@@ -14,7 +15,8 @@ mod restore;
 mod schema;
 mod undo;
 
-pub use self::diff::{diff, diff_lines};
+pub use self::diff::diff;
+pub use self::line_diff::{diff_lines, diff_lines_with_context};
 pub use self::list::{Action, Change, Page, Query, list};
 pub use self::namespace::{NamespaceOutcome, NamespaceUndo, UNDO_IN_PROGRESS, plan_namespace_undo};
 pub use self::undo::{MANAGER, Revisions, Undo, plan_undo};

@@ -3,11 +3,14 @@
 use std::io::{self, BufRead, Read};
 
 use flate2::bufread::MultiGzDecoder;
-use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
-use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
+use zstd::stream::raw::{DParameter, Decoder, InBuffer, Operation as _, OutBuffer};
 
 /// The position of the magic `ustar` in a tar header.
 const TAR_MAGIC: std::ops::Range<usize> = 257..262;
+const MAX_ZSTD_HEADER_BYTES: usize = 18;
+/// The window sizes that the library supports, as powers of two.
+const MIN_ZSTD_WINDOW_LOG: u32 = 10;
+const MAX_ZSTD_WINDOW_LOG: u32 = if usize::BITS == 64 { 31 } else { 30 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Format {
@@ -25,7 +28,7 @@ pub struct Decompressed<'a> {
     content: Box<dyn Read + Send + 'a>,
 }
 
-/// `zstd_window` limits the memory that zstd data may ask for, in bytes.
+/// `zstd_window` limits the memory that zstd data may ask for, in bytes. It is rounded down to a power of two.
 pub fn decompress<'a>(mut input: impl BufRead + Send + 'a, zstd_window: u64) -> io::Result<Decompressed<'a>> {
     let mut head = Vec::new();
     input.by_ref().take(TAR_MAGIC.end as u64).read_to_end(&mut head)?;
@@ -34,9 +37,10 @@ pub fn decompress<'a>(mut input: impl BufRead + Send + 'a, zstd_window: u64) -> 
     let content: Box<dyn Read + Send + 'a> = match format {
         Format::Gzip => Box::new(MultiGzDecoder::new(input)),
         Format::Zstd => {
-            let mut frame = FrameDecoder::new();
-            frame.set_max_window_size(zstd_window);
-            Box::new(ZstdFrames { input, frame, is_open: false })
+            let window_log = zstd_window.max(1).ilog2().clamp(MIN_ZSTD_WINDOW_LOG, MAX_ZSTD_WINDOW_LOG);
+            let mut decoder = Decoder::new()?;
+            decoder.set_parameter(DParameter::WindowLogMax(window_log))?;
+            Box::new(ZstdFrames { input, decoder, frame_position: 0 })
         }
         Format::Tar | Format::Empty | Format::Unknown => input,
     };
@@ -78,43 +82,83 @@ impl Read for Decompressed<'_> {
     }
 }
 
-/// The library decodes one frame. `zstd:chunked` layers have one for each file, and skippable ones too.
+/// A sequence of frames. `zstd:chunked` layers have one for each file, and skippable ones too.
 struct ZstdFrames<'a> {
     input: Box<dyn BufRead + Send + 'a>,
-    frame: FrameDecoder,
-    is_open: bool,
+    decoder: Decoder<'static>,
+    /// How many bytes of the current frame were consumed. It is 0 between frames.
+    frame_position: usize,
 }
 
 impl Read for ZstdFrames<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        loop {
-            if self.is_open {
-                while self.frame.can_collect() == 0 && !self.frame.is_finished() {
-                    let one = BlockDecodingStrategy::UptoBlocks(1);
-                    self.frame.decode_blocks(&mut self.input, one).map_err(io::Error::other)?;
-                }
-                if self.frame.can_collect() > 0 {
-                    return self.frame.read(buffer);
-                }
-                self.is_open = false;
-                let stated = self.frame.get_checksum_from_data();
-                if stated.is_some() && stated != self.frame.get_calculated_checksum() {
-                    return Err(io::Error::other("wrong checksum"));
-                }
+        let mut output = OutBuffer::around(buffer);
+        while output.pos() == 0 && output.capacity() > 0 {
+            let mut available = self.input.fill_buf()?;
+            let is_at_end = available.is_empty();
+            if is_at_end && self.frame_position == 0 {
+                break;
             }
-            if self.input.fill_buf()?.is_empty() {
-                return Ok(0);
+            // rustic_core enables the decoders of the formats before zstd 0.8, which ignore the window's limit.
+            // The library chooses them only if it gets their magic number in one piece.
+            if !is_at_end && self.frame_position < MAX_ZSTD_HEADER_BYTES {
+                available = &available[..1];
             }
-            match self.frame.reset(&mut self.input) {
-                Ok(()) => self.is_open = true,
-                Err(FrameDecoderError::ReadFrameHeaderError(ReadFrameHeaderError::SkipFrame {
-                    length,
-                    ..
-                })) => {
-                    io::copy(&mut self.input.by_ref().take(length.into()), &mut io::sink())?;
-                }
-                Err(error) => return Err(io::Error::other(error)),
+            let mut input = InBuffer::around(available);
+            let is_frame_complete = self.decoder.run(&mut input, &mut output)? == 0;
+            let consumed = input.pos();
+            self.input.consume(consumed);
+            if is_frame_complete {
+                self.frame_position = 0;
+            } else if is_at_end && output.pos() == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            } else {
+                self.frame_position = self.frame_position.saturating_add(consumed);
             }
         }
+        Ok(output.pos())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WINDOW: u64 = 1 << 20;
+
+    /// Reads in small pieces, so that the decoder has to keep output.
+    fn plain(compressed: &[u8], window: u64) -> io::Result<Vec<u8>> {
+        let content = decompress(io::BufReader::with_capacity(7, compressed), window)?;
+        io::BufReader::with_capacity(5, content).bytes().collect()
+    }
+
+    #[test]
+    fn zstd_frames_of_any_size_follow_each_other() {
+        let parts: [&[u8]; 4] = [b"", b"a", &[7; 3000], b"the last part of the content"];
+        let frames = parts.map(|part| zstd::encode_all(part, 1).unwrap()).concat();
+        assert_eq!(plain(&frames, WINDOW).unwrap(), parts.concat());
+    }
+
+    #[test]
+    fn a_zstd_frame_that_ends_early_is_an_error() {
+        let frame = zstd::encode_all(&[7; 3000][..], 1).unwrap();
+        for length in 4..frame.len() {
+            assert!(plain(&frame[..length], WINDOW).is_err(), "{length}");
+        }
+    }
+
+    #[test]
+    fn the_zstd_window_is_limited() {
+        // A window of 2 MiB, and one empty block.
+        let frame = [0x28, 0xb5, 0x2f, 0xfd, 0, 11 << 3, 1, 0, 0];
+        assert_eq!(plain(&frame, 2 * WINDOW).unwrap(), b"");
+        assert!(plain(&frame, WINDOW).unwrap_err().to_string().contains("too much memory"));
+    }
+
+    #[test]
+    fn a_frame_of_zstd_0_7_is_refused() {
+        let old = [0x27, 0xb5, 0x2f, 0xfd, 0, 0, 0xc0, 0, 0];
+        let frames = [&zstd::encode_all(&b"a"[..], 1).unwrap()[..], &old].concat();
+        assert!(plain(&frames, WINDOW).is_err());
     }
 }

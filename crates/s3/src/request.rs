@@ -4,14 +4,15 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
-use backon::{BackoffBuilder as _, ExponentialBuilder};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use client::Transport as _;
+use clock::Backoff;
 use http::header::CONTENT_LENGTH;
 use http::{Method, Request, Response};
 use http_body_util::BodyExt as _;
+use linux::time::SystemEntropy;
 use md5::{Digest as _, Md5};
 use rusty_s3::S3Action;
 
@@ -22,6 +23,7 @@ use crate::response::ErrorResponse;
 pub const MAX_XML_BYTES: usize = 8 << 20;
 const SIGNATURE_VALIDITY: Duration = Duration::from_secs(900);
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
+const MAX_PAUSE: Duration = Duration::from_secs(60);
 /// The pauses double, so these outlast an outage of about a minute.
 const RETRIES: usize = 8;
 /// A server that has never responded is more likely misnamed than busy.
@@ -62,8 +64,8 @@ impl S3Client {
     }
 
     pub(crate) async fn retry<T, F: Future<Output = Result<T>>>(&self, attempt: impl Fn() -> F) -> Result<T> {
-        let pauses = ExponentialBuilder::new().with_jitter().with_min_delay(FIRST_PAUSE);
-        let mut pauses = pauses.with_max_times(RETRIES).build().enumerate();
+        let mut pauses = Backoff::new(FIRST_PAUSE, MAX_PAUSE);
+        let mut retried = 0;
         loop {
             let error = match attempt().await {
                 Ok(value) => return Ok(value),
@@ -77,10 +79,12 @@ impl S3Client {
                 false if may_pass => RETRIES_BEFORE_FIRST_RESPONSE,
                 _ => 0,
             };
-            match pauses.next() {
-                Some((done, pause)) if done < retries => tokio::time::sleep(pause).await,
-                _ => return Err(error),
+            if retried >= retries {
+                return Err(error);
             }
+            retried += 1;
+            let pause = pauses.next(&SystemEntropy::new());
+            tokio::time::sleep(pause).await;
         }
     }
 

@@ -48,6 +48,8 @@ pub enum Subject {
     Types,
     /// Removed versions, and the metrics API.
     OtherTypes,
+    /// Large, so only the served version needs to keep them.
+    Descriptions,
     Resources,
     Gates,
     Rbac,
@@ -60,9 +62,10 @@ pub enum Subject {
     Digests,
 }
 
-const FILES: [(Subject, &str); 10] = [
+const FILES: [(Subject, &str); 11] = [
     (Subject::Types, "types.txt"),
     (Subject::OtherTypes, "other-types.txt"),
+    (Subject::Descriptions, "descriptions.txt"),
     (Subject::Resources, "resources.txt"),
     (Subject::Gates, "gates.txt"),
     (Subject::Rbac, "rbac.txt"),
@@ -87,7 +90,9 @@ impl Facts {
                 format!("reading upstream/{version}/{name}, which `cargo xtask upstream {version}` records")
             })
         };
-        let texts = FILES.iter().map(|(subject, name)| Ok((*subject, read(name)?))).collect::<Result<_>>()?;
+        let needed =
+            FILES.iter().filter(|(subject, _)| *subject != Subject::Descriptions || version == crate::SERVED);
+        let texts = needed.map(|(subject, name)| Ok((*subject, read(name)?))).collect::<Result<_>>()?;
         Ok(Facts { version, tag: read(TAG)?.trim().to_owned(), texts })
     }
 

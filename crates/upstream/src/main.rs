@@ -34,10 +34,10 @@ fn main() -> Result<()> {
     if let Some(version) = version {
         follow(&Repository::open(&source, &root().join("target/upstream.git"))?, &version, since)?;
     }
-    for (path, text) in tables::of(&Facts::read(SERVED)?) {
+    for (path, content) in tables::of(&Facts::read(SERVED)?)? {
         // An unchanged file keeps its time, so that nothing is rebuilt.
-        if std::fs::read_to_string(root().join(path)).ok().as_ref() != Some(&text) {
-            std::fs::write(root().join(path), text).with_context(|| format!("writing {path}"))?;
+        if std::fs::read(root().join(path)).ok().as_ref() != Some(&content) {
+            std::fs::write(root().join(path), content).with_context(|| format!("writing {path}"))?;
             eprintln!("wrote {path}");
         }
     }

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, sync::LazyLock};
 
-use api::Descriptions;
+use api::Description;
 use apimachinery::schema::Resource;
 use tree::{Map, Value, json};
 
@@ -86,7 +86,7 @@ fn type_fields() -> Map {
 /// The description of a field that every kind has, taken from the built-in kinds.
 fn about(field: &str) -> &'static str {
     static WORDS: LazyLock<[(&str, String); 3]> = LazyLock::new(|| {
-        let known = Descriptions::default().get(ANY_KIND);
+        let known = Description::of(ANY_KIND);
         let words =
             |field: &str| known.as_ref().and_then(|known| known.field(field)).unwrap_or_default().to_owned();
         ["apiVersion", "kind", "metadata"].map(|field| (field, words(field)))

@@ -1,7 +1,7 @@
 //! OpenAPI v3 (KEP-2896): `/openapi/v3` lists one document per group version, each under a URL with a content
 //! hash.
 //!
-//! A document is generated on request from `api::schema()` and k8s-openapi's descriptions, directly in
+//! A document is generated on request from `api::schema()` and `api::Description`, directly in
 //! compressed form, and a few are cached. [`v2`] is the older single document, for kubectl up to 1.27.
 
 mod custom_resources;

@@ -1,8 +1,8 @@
-//! OpenAPI schemas of types. The structure comes from the field plan, and the descriptions from k8s-openapi.
+//! OpenAPI schemas of types. The structure comes from the field plan, and the descriptions from upstream.
 
 use std::{collections::BTreeSet, io};
 
-use api::{Description, Descriptions};
+use api::Description;
 use apimachinery::schema::{Field, ListType, Resource, Shape, Type, TypeId};
 use tree::{Map, Value, json};
 
@@ -139,24 +139,50 @@ pub fn built_in(
     if !resources.is_empty() {
         reached.scalars.push((PATCH, json!({"type": "object"})));
     }
-    let mut words = Descriptions::default();
-    let any = words.get(ANY_KIND);
+    let any = Description::of(ANY_KIND);
     for (name, id) in &reached.types {
-        take(name, object(&api::schema()[*id], &mut words, any.as_ref()))?;
+        take(name, object(&api::schema()[*id], any.as_ref()))?;
     }
     for (name, mut schema) in reached.scalars {
-        if let Some(text) = words.get(name).as_ref().and_then(|d| d.about()) {
+        if let Some(text) = Description::of(name).as_ref().and_then(|d| d.about()) {
             schema["description"] = text.into();
         }
         take(name, schema)?;
     }
-    // The one type that is in no field plan.
     if types.contains(&VERSION)
-        && let Some(known) = words.get(VERSION)
+        && let Some(known) = Description::of(VERSION)
     {
-        take(VERSION, tree::to_value(known.schema()).unwrap_or_default())?;
+        take(VERSION, version_info(&known))?;
     }
     Ok(())
+}
+
+/// The one type that is in no field plan.
+fn version_info(description: &Description) -> Value {
+    const REQUIRED: [&str; 9] = [
+        "buildDate",
+        "compiler",
+        "gitCommit",
+        "gitTreeState",
+        "gitVersion",
+        "goVersion",
+        "major",
+        "minor",
+        "platform",
+    ];
+    const OPTIONAL: [&str; 4] =
+        ["emulationMajor", "emulationMinor", "minCompatibilityMajor", "minCompatibilityMinor"];
+    let mut properties = Map::new();
+    for field in REQUIRED.into_iter().chain(OPTIONAL) {
+        let mut property = shape(&Shape::String);
+        if let Some(text) = description.field(field) {
+            property["description"] = text.into();
+        }
+        properties.insert(field.into(), property);
+    }
+    let required: Value = REQUIRED.into_iter().map(Value::from).collect();
+    let about = description.about().unwrap_or_default();
+    json!({"description": about, "type": "object", "properties": properties, "required": required})
 }
 
 /// A kind that is nothing but metadata and items.
@@ -164,8 +190,8 @@ fn is_list(ty: &Type) -> bool {
     !ty.kinds.is_empty() && ty.name.ends_with("List") && ty.fields.iter().any(|field| &*field.name == "items")
 }
 
-fn object(ty: &Type, words: &mut Descriptions, any: Option<&Description>) -> Value {
-    let description = words.get(&ty.name);
+fn object(ty: &Type, any: Option<&Description>) -> Value {
+    let description = Description::of(&ty.name);
     let mut out = Map::new();
     let list = is_list(ty);
     if let Some(text) = description.as_ref().and_then(|d| d.about()) {

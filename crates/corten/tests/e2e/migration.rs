@@ -17,7 +17,7 @@ impl Sample {
         let machine = switch.boot(number);
         let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/releases");
         let compressed = File::open(samples.join(format!("{name}.tar.zst"))).unwrap();
-        let mut archive = ruzstd::decoding::StreamingDecoder::new(compressed).unwrap();
+        let mut archive = zstd::Decoder::new(compressed).unwrap();
         std::io::copy(&mut archive, &mut File::create(machine.path("sample.tar")).unwrap()).unwrap();
         busybox_archive(IMAGE, &machine.path("busybox.tar"));
         machine

@@ -57,7 +57,10 @@ mod tests {
     }
 
     fn zstd(bytes: &[u8]) -> Vec<u8> {
-        ruzstd::encoding::compress_to_vec(bytes, ruzstd::encoding::CompressionLevel::Fastest)
+        let mut encoder = zstd::Encoder::new(Vec::new(), 1).unwrap();
+        encoder.include_checksum(true).unwrap();
+        encoder.write_all(bytes).unwrap();
+        encoder.finish().unwrap()
     }
 
     #[test]
@@ -88,7 +91,7 @@ mod tests {
             (b"BZh91AY", "compressed with bzip2"),
             (&gzip[..gzip.len() - 9], "gzip data is damaged"),
             (&zstd[..zstd.len() - 5], "zstd data is damaged"),
-            (&wrong_sum, "wrong checksum"),
+            (&wrong_sum, "doesn't match checksum"),
         ];
         for (bytes, expect) in cases {
             let error = plain(bytes).unwrap_err();

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 use serde_json::Value;
-use similar::TextDiff;
 
 use super::machine::{Machine, read_yaml};
 use crate::config::{Cluster, Node};
@@ -65,8 +64,11 @@ impl FileChange {
 
     /// Empty if nothing changes.
     pub fn diff(&self, context_lines: usize) -> String {
-        let (diff, new) = (TextDiff::from_lines(&self.old, &self.new), format!("{} (new)", self.path));
-        diff.unified_diff().context_radius(context_lines).header(&self.path, &new).to_string()
+        if !self.is_change() {
+            return String::new();
+        }
+        let hunks = history::diff_lines_with_context(&self.old, &self.new, context_lines);
+        format!("--- {0}\n+++ {0} (new)\n{hunks}", self.path)
     }
 
     /// What a manifest has now and would lose, such as the flag without which encrypted Secrets cannot be read,

@@ -1,5 +1,6 @@
 //! Derives the facts of a release from its published definitions and its source. Pure.
 
+mod descriptions;
 mod digests;
 mod flags;
 mod gates;
@@ -22,7 +23,8 @@ use crate::repository::Release;
 /// Whether [`facts`] reads this file.
 pub fn is_input(path: &str) -> bool {
     static INPUTS: LazyLock<RegexSet> = LazyLock::new(|| {
-        let lists: [&[&str]; 7] = [
+        let lists: [&[&str]; 8] = [
+            &descriptions::INPUTS,
             &digests::INPUTS,
             &flags::inputs(),
             &gates::INPUTS,
@@ -42,6 +44,7 @@ pub fn facts(release: &Release) -> Result<Facts> {
     let texts = [
         (Subject::Types, served),
         (Subject::OtherTypes, others),
+        (Subject::Descriptions, descriptions::table(release)?),
         (Subject::Resources, resources::table(release, &definitions)?),
         (Subject::Gates, gates::table(release)?),
         (Subject::Rbac, rbac::table(release)?),

@@ -75,8 +75,7 @@ pub fn gzip(bytes: &[u8]) -> Vec<u8> {
 
 /// Two frames with a skippable one between them.
 pub fn zstd(bytes: &[u8]) -> Vec<u8> {
-    let frame =
-        |part: &[u8]| ruzstd::encoding::compress_to_vec(part, ruzstd::encoding::CompressionLevel::Fastest);
+    let frame = |part: &[u8]| zstd::encode_all(part, 1).unwrap();
     let (first, second) = bytes.split_at(bytes.len() / 3);
     [frame(first), vec![0x50, 0x2a, 0x4d, 0x18, 2, 0, 0, 0, 9, 9], frame(second)].concat()
 }
