@@ -1,15 +1,20 @@
-//! JSON deserialization of typed objects, compiled once for the whole program.
+//! Decoding and encoding of typed objects, compiled once for the whole program.
+
+use serde::{Deserialize, Serialize};
+use tree::Value;
 
 use crate::{
     admissionregistration, apiserverinternal, apps, authentication, authorization, autoscaling, batch,
-    certificates, coordination, core, discovery, dynamic_resources, networking, node, policy, rbac, storage,
+    certificates, coordination, core, discovery, dynamic_resources, meta, networking, node, policy, rbac,
+    storage,
 };
 
-/// A type that can be deserialized from JSON.
+/// A type that can be decoded from JSON, and encoded if it is [`Serialize`].
 ///
 /// `serde_json::from_str` is monomorphized in every crate that calls it, which costs a quarter of a megabyte
 /// for a type that contains pods. So the kinds that components read are instantiated once, here. For a type
-/// of its own, a crate calls `serde_json::from_str` itself.
+/// of its own, a crate calls `serde_json::from_str` itself. The same goes for `tree::from_value`,
+/// `tree::to_value` and `serde_json::to_vec`.
 pub trait Read: Sized {
     /// Deserializes a complete JSON document.
     ///
@@ -21,6 +26,27 @@ pub trait Read: Sized {
     /// nearby times, and content that is nested too deeply is dropped.
     fn read(json: &str) -> serde_json::Result<Self> {
         Self::read_exactly(json).or_else(|_| Self::read_exactly(&with_readable_values(&shallow(json))))
+    }
+
+    /// As [`Read::read_exactly`], from a tree. Most types go through JSON text, and so need no second decoder.
+    fn from_tree(value: &Value) -> serde_json::Result<Self> {
+        Self::read_exactly(&serde_json::to_string(value)?)
+    }
+
+    /// Appends the JSON text.
+    fn write_json(&self, out: &mut Vec<u8>) -> serde_json::Result<()>
+    where
+        Self: Serialize,
+    {
+        serde_json::to_writer(out, self)
+    }
+
+    /// Converts to a tree.
+    fn to_tree(&self) -> serde_json::Result<Value>
+    where
+        Self: Serialize,
+    {
+        tree::to_value(self)
     }
 }
 
@@ -89,29 +115,65 @@ macro_rules! stands_for {
     };
 }
 
+/// The methods in brackets get code of their own here.
 macro_rules! read {
-    ($($type:ty),* $(,)?) => {$(
+    ($methods:tt for $($type:ty,)*) => {$(
+        read!(@one $methods $type);
+    )*};
+    (@one [$($method:ident),*] $type:ty) => {
         impl Read for $type {
             fn read_exactly(json: &str) -> serde_json::Result<Self> {
                 serde_json::from_str(json)
             }
+
+            fn write_json(&self, out: &mut Vec<u8>) -> serde_json::Result<()> {
+                serde_json::to_writer(out, self)
+            }
+
+            $(read!(@$method);)*
         }
-    )*};
+    };
+    (@from_tree) => {
+        fn from_tree(value: &Value) -> serde_json::Result<Self> {
+            Self::deserialize(value)
+        }
+    };
+    (@to_tree) => {
+        fn to_tree(&self) -> serde_json::Result<Value> {
+            tree::to_value(self)
+        }
+    };
+}
+
+// Admission decodes these during requests.
+read! {
+    [from_tree, to_tree] for
+    core::v1::PersistentVolumeClaim,
+    core::v1::Pod,
+    core::v1::PodSpec,
+    core::v1::Service,
+    dynamic_resources::v1::ResourceClaim,
 }
 
 read! {
+    [to_tree] for
+    core::v1::NodeStatus,
+    core::v1::PodStatus,
+    core::v1::PodTemplateSpec,
+    core::v1::ResourceQuota,
+    meta::v1::LabelSelector,
+}
+
+read! {
+    [] for
     core::v1::ConfigMap,
     core::v1::Endpoints,
     core::v1::Event,
     core::v1::Namespace,
     core::v1::Node,
     core::v1::PersistentVolume,
-    core::v1::PersistentVolumeClaim,
-    core::v1::Pod,
     core::v1::ReplicationController,
-    core::v1::ResourceQuota,
     core::v1::Secret,
-    core::v1::Service,
     core::v1::ServiceAccount,
     admissionregistration::v1::ValidatingAdmissionPolicy,
     apiserverinternal::v1alpha1::StorageVersion,
@@ -130,7 +192,6 @@ read! {
     coordination::v1::Lease,
     discovery::v1::EndpointSlice,
     dynamic_resources::v1::DeviceClass,
-    dynamic_resources::v1::ResourceClaim,
     dynamic_resources::v1::ResourceClaimTemplate,
     dynamic_resources::v1::ResourceSlice,
     networking::v1::IPAddress,
@@ -145,13 +206,28 @@ read! {
     storage::v1::StorageClass,
     storage::v1::VolumeAttachment,
     storage::v1::VolumeAttributesClass,
-    core::v1::PodSpec,
-    tree::Value,
+    Value,
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn text_and_trees_give_the_same_objects() {
+        fn check<K: Read + Serialize + PartialEq + std::fmt::Debug>(value: &Value) {
+            let object = K::from_tree(value).unwrap();
+            assert_eq!(object, K::read_exactly(&value.to_string()).unwrap());
+            assert_eq!(&object.to_tree().unwrap(), value);
+            let mut text = Vec::new();
+            object.write_json(&mut text).unwrap();
+            assert_eq!(&serde_json::from_slice::<Value>(&text).unwrap(), value);
+            assert!(K::from_tree(&tree::json!({"metadata": 1})).is_err());
+        }
+        let object = |kind: &str| tree::json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": "a"}});
+        check::<core::v1::Pod>(&object("Pod"));
+        check::<core::v1::ConfigMap>(&object("ConfigMap"));
+    }
 
     #[test]
     fn one_deep_object_breaks_no_list() {

@@ -5,6 +5,7 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use api::Read as _;
 use api::meta::v1::{LabelSelector, ObjectMeta, Time};
 use apimachinery::clock::{Clock, Entropy};
 use apimachinery::labels::Selector;
@@ -168,7 +169,7 @@ pub(crate) fn sibling(meta: &ObjectMeta, name: &str) -> Key {
 
 /// Converts a typed label selector for matching. An invalid one matches nothing.
 pub(crate) fn selector(typed: &LabelSelector) -> Selector {
-    let value = tree::to_value(typed).unwrap_or_default();
+    let value = typed.to_tree().unwrap_or_default();
     Selector::of_value(&value).unwrap_or(Selector::nothing())
 }
 

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use api::Read as _;
 use api::core::v1::PodTemplateSpec;
 use api::meta::v1::{DeleteOptions, ObjectMeta};
 use apimachinery::codec::{json, normal_form};
@@ -32,7 +33,7 @@ const TEMPLATE: &str = "io.k8s.api.core.v1.PodTemplateSpec";
 
 /// The revision data for a template: the patch that restores it.
 pub(crate) fn data(template: &PodTemplateSpec) -> Value {
-    patch(tree::to_value(template).unwrap_or_default(), false)
+    patch(template.to_tree().unwrap_or_default(), false)
 }
 
 /// The patch for a JSON template, normalized to Go's serialization and optionally defaulted.
@@ -91,7 +92,7 @@ pub(crate) fn restored<K: Kind + Serialize>(object: &K, revision: &ControllerRev
     let broken =
         || Error::NotYet(format!("revision {} cannot be applied to {}", name(revision), name(object)));
     let ty = api::object_type(K::GROUP, K::VERSION, K::KIND).ok_or_else(broken)?;
-    let mut whole = tree::to_value(object).map_err(|_| broken())?;
+    let mut whole = object.to_tree().map_err(|_| broken())?;
     let data = held(revision).unwrap_or_default();
     let changed = strategic_merge::apply(api::schema(), ty, whole.clone(), data).map_err(|_| broken())?;
     whole["spec"]["template"] = changed["spec"]["template"].clone();

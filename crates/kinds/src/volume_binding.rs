@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api::Read as _;
 use api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim, Volume};
 use api::meta::v1::ObjectMeta;
 use apimachinery::labels::Selector;
@@ -164,7 +165,7 @@ fn best<'a, V: AsRef<PersistentVolume>>(
     let desired = requested(claim);
     let spec = claim.spec.as_ref();
     let selector = spec.and_then(|spec| spec.selector.as_ref()).map(|selector| {
-        let value = tree::to_value(selector).unwrap_or_default();
+        let value = selector.to_tree().unwrap_or_default();
         Selector::of_value(&value).unwrap_or(Selector::nothing())
     });
     let attributes = spec.and_then(|spec| spec.volume_attributes_class_name.as_deref()).unwrap_or_default();

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use api::Read as _;
 use api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use api::storage::v1::StorageClass;
 use client::Kind;
@@ -46,7 +47,7 @@ impl Advisor {
     fn add(&mut self, object: &Value) -> Result<(), serde_json::Error> {
         match object["kind"].as_str().unwrap_or_default() {
             "Node" => {
-                self.cluster.set_node(Arc::new(tree::from_value(object)?));
+                self.cluster.set_node(Arc::new(crate::node::Node::from_tree(object)?));
             }
             "Pod" => {
                 let has_ended = matches!(object["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
@@ -74,7 +75,7 @@ impl Advisor {
     }
 
     fn pod(&self, object: &Value) -> Result<PodInfo, serde_json::Error> {
-        let mut pod: PodInfo = tree::from_value(object)?;
+        let mut pod = PodInfo::from_tree(object)?;
         self.interner.share(&mut pod);
         Ok(pod)
     }

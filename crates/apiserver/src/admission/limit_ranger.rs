@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 
+use api::Read as _;
 use api::core::v1::PodSpec;
 use apimachinery::field;
 use apimachinery::quantity::Quantity;
 use apimachinery::status::Status;
 use kinds::pod::resources::{self, Amounts};
-use serde::Deserialize;
 use tree::Value;
 
 use super::{AdmissionAttributes, Operation, View, forbidden, is_about, items, map_mut, text};
@@ -129,7 +129,7 @@ fn of_pod(range: &Value, pod: &Value) -> Result<Vec<String>, serde_json::Error> 
                 }
             }
             kind @ "Pod" => {
-                let mut spec = PodSpec::deserialize(&pod["spec"])?;
+                let mut spec = PodSpec::from_tree(&pod["spec"])?;
                 // For huge pages, upstream counts only the containers' values here.
                 let whole = spec.resources.iter_mut().flat_map(|all| [&mut all.requests, &mut all.limits]);
                 whole.flatten().for_each(|amounts| amounts.retain(|name, _| !name.starts_with("hugepages-")));

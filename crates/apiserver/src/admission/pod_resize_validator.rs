@@ -1,11 +1,11 @@
 //! The PodResizeValidator plugin rejects a resize that exceeds the pod's node (upstream
 //! `plugin/pkg/admission/podresize`).
 
+use api::Read as _;
 use api::core::v1::PodSpec;
 use apimachinery::quantity::Quantity;
 use apimachinery::status::{Cause, Status};
 use kinds::pod::resources;
-use serde::Deserialize;
 use tree::Value;
 
 use super::{AdmissionAttributes, Operation, View, forbidden, is_about, text};
@@ -28,7 +28,7 @@ pub fn validate(view: &View<'_>, a: &AdmissionAttributes<'_>, pod: &Value) -> Re
         let why = format!("pod resize is only supported on linux nodes, node {name:?} is {os:?}");
         return refuse(why, "UnsupportedPlatform");
     }
-    let spec = PodSpec::deserialize(&pod["spec"]).map_err(|e| Status::bad_request(e.to_string()))?;
+    let spec = PodSpec::from_tree(&pod["spec"]).map_err(|e| Status::bad_request(e.to_string()))?;
     let requests = resources::requests(&spec);
     let none = Quantity::zero();
     let mut short = Vec::new();

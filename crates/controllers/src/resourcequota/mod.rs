@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use api::Read as _;
 use api::core::v1::{PersistentVolumeClaim, ResourceQuota, Service};
 use api::dynamic_resources::v1::DeviceClass;
 use client::{
@@ -118,7 +119,7 @@ impl Controller {
     /// changed.
     fn changed(&self, group: &str, resource: &str, namespace: &str) {
         for quota in self.quotas.list_namespace(namespace) {
-            let value = tree::to_value(&*quota).unwrap_or_default();
+            let value = quota.to_tree().unwrap_or_default();
             if !recount::limits(&value, group, resource).is_empty() {
                 self.pacer.add(key_of(&*quota));
             }
@@ -130,7 +131,7 @@ impl Controller {
             self.follow(&key, &[]);
             return Ok(());
         };
-        let value = tree::to_value(&*quota).map_err(|error| Error::NotYet(error.to_string()))?;
+        let value = quota.to_tree().map_err(|error| Error::NotYet(error.to_string()))?;
         let limited = self.limited(&value).await?;
         self.follow(&key, &limited);
         let (mut objects, mut counted, mut done) = (Vec::new(), Vec::new(), Ok(()));

@@ -3,6 +3,7 @@
 
 mod dump;
 
+use api::Read as _;
 use api::core::v1::PodTemplateSpec;
 use apimachinery::codec::normal_form;
 use apimachinery::quantity::Quantity;
@@ -17,7 +18,7 @@ const TEMPLATE: &str = "io.k8s.api.core.v1.PodTemplateSpec";
 /// A short hash of a template that is safe in names and labels. It matches upstream's, so a workload has the
 /// same names under either implementation. A collision count changes the hash.
 pub fn hash(template: &PodTemplateSpec, collision_count: Option<i32>) -> String {
-    let mut value = tree::to_value(template).unwrap_or_default();
+    let mut value = template.to_tree().unwrap_or_default();
     let schema = api::schema();
     let text = schema.find(TEMPLATE).map(|ty| {
         // A typed template always matches its schema.

@@ -22,7 +22,6 @@ use apimachinery::labels::{Operator, Requirement};
 use apimachinery::quantity::{Format, Quantity};
 use jiff::Timestamp;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use tree::{Text, Value, json};
 
 pub use self::extended_resources::{charge_extended, paying_pod};
@@ -168,8 +167,8 @@ impl<'a> Object<'a> {
 
 /// Falls back to [`api::Read::read`] for values that the struct cannot represent, so that an odd time cannot
 /// exempt an object from quota.
-fn typed<K: api::Read + DeserializeOwned>(value: &Value) -> Result<Box<K>, serde_json::Error> {
-    K::deserialize(value).or_else(|_| K::read(&value.to_string())).map(Box::new)
+fn typed<K: api::Read>(value: &Value) -> Result<Box<K>, serde_json::Error> {
+    K::from_tree(value).or_else(|_| K::read(&value.to_string())).map(Box::new)
 }
 
 /// A whole number as a quota writes it.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use api::Read as _;
 use api::core::v1::{Node, NodeCondition, NodeStatus};
 use api::resource::Quantity;
 use client::Patch;
@@ -82,7 +83,7 @@ fn is_stored(own: &NodeStatus, there: &NodeStatus) -> bool {
             _ => whole == part,
         }
     }
-    let (Ok(there), Ok(mut own)) = (tree::to_value(there), tree::to_value(own)) else { return false };
+    let (Ok(there), Ok(mut own)) = (there.to_tree(), own.to_tree()) else { return false };
     // An API server without the gate KubeletInUserNamespace drops this field.
     if there["nodeInfo"]["runningInUserNamespace"].is_null()
         && let Some(info) = own.pointer_mut("/nodeInfo").and_then(Value::as_object_mut)
@@ -127,8 +128,8 @@ fn extended_changes<'a>(there: &'a NodeStatus, own: &NodeStatus) -> BTreeMap<&'a
 
 /// Builds the patch with the parts of `new` that the API lacks.
 fn patch(there: &NodeStatus, new: &NodeStatus) -> Result<Value, String> {
-    let mut patch = tree::to_value(new).map_err(|e| e.to_string())?;
-    if let (Some(patch), Ok(Value::Object(has))) = (patch.as_object_mut(), tree::to_value(there)) {
+    let mut patch = new.to_tree().map_err(|e| e.to_string())?;
+    if let (Some(patch), Ok(Value::Object(has))) = (patch.as_object_mut(), there.to_tree()) {
         patch.retain(|key, value| has.get(key) != Some(value));
         // The list is merged by default, which would keep stale addresses.
         if let Some(Value::Array(list)) = patch.get_mut("addresses") {

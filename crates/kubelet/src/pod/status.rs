@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api::Read as _;
 use api::core::v1::{
     Container, ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStateWaiting,
     ContainerStatus, ContainerUser, HostIP, LinuxContainerUser, Pod, PodCondition, PodIP, PodStatus,
@@ -638,7 +639,7 @@ fn take_away(old: &tree::Value, new: &mut tree::Value) {
 pub fn patch(uid: &str, old: &PodStatus, new: &PodStatus) -> Option<tree::Value> {
     use tree::{Map, Value, json};
     let new = &with_foreign(old, new);
-    let (Ok(Value::Object(old)), Ok(Value::Object(new))) = (tree::to_value(old), tree::to_value(new)) else {
+    let (Ok(Value::Object(old)), Ok(Value::Object(new))) = (old.to_tree(), new.to_tree()) else {
         return None;
     };
     let mut changes = Map::new();

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use api::Read as _;
 use api::core::v1::Pod;
 use apimachinery::percent;
 use bytes::Bytes;
@@ -217,7 +218,7 @@ async fn route(request: Request<Incoming>, shared: &ServerState) -> Response<Bod
 
 fn list(pods: Vec<Pod>) -> Response<Body> {
     let item = |pod: Pod| {
-        let mut value = tree::to_value(pod).unwrap_or_default();
+        let mut value = pod.to_tree().unwrap_or_default();
         if let Some(object) = value.as_object_mut() {
             // List items have no `kind` and `apiVersion`.
             object.remove("apiVersion");

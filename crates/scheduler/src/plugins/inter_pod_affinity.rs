@@ -8,6 +8,7 @@ use std::slice;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use api::Read as _;
 use api::core::v1::{Namespace, PodAffinityTerm};
 use api::meta::v1::LabelSelector;
 use apimachinery::labels::Selector;
@@ -121,7 +122,7 @@ fn terms(template: &Template) -> usize {
 
 pub(super) fn selector(typed: Option<&LabelSelector>) -> Selector {
     let Some(typed) = typed else { return Selector::nothing() };
-    let value = tree::to_value(typed).unwrap_or_default();
+    let value = typed.to_tree().unwrap_or_default();
     Selector::of_value(&value).unwrap_or(Selector::nothing())
 }
 

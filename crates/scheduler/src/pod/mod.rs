@@ -9,6 +9,7 @@ use std::collections::HashSet;
 use std::hash::{BuildHasherDefault, DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use api::Read as _;
 use api::core::v1::{ObjectReference, Pod, PodResourceClaimStatus};
 use api::meta::v1::ObjectMeta;
 use client::Key;
@@ -192,7 +193,7 @@ fn resizing(spec: &str, status: &wire::Status) -> Option<Box<ResizeRequests>> {
         "containerStatuses": status.container_statuses,
         "initContainerStatuses": status.init_container_statuses,
     });
-    let mut pod: Pod = serde_json::from_str(&format!(r#"{{"spec":{spec},"status":{status}}}"#)).ok()?;
+    let mut pod = Pod::read_exactly(&format!(r#"{{"spec":{spec},"status":{status}}}"#)).ok()?;
     let amounts = resources::requests_with_status(&pod);
     let requests = Resources::new(&amounts);
     pod.spec = pod.spec.map(|spec| template::with_defaults(&spec, template::missing(&spec, &amounts)));

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
+use api::Read as _;
 use api::core::v1::{
     Affinity, Container, PodResourceClaim, PodSpec, Toleration, TopologySpreadConstraint, Volume as Source,
 };
@@ -93,7 +94,7 @@ impl Template {
 
     /// The retained parts of the spec, including the containers with their resources and restart policies.
     pub(crate) fn spec(&self) -> PodSpec {
-        serde_json::from_str(&self.text).unwrap_or_default()
+        PodSpec::read_exactly(&self.text).unwrap_or_default()
     }
 }
 

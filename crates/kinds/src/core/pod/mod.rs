@@ -19,6 +19,7 @@ pub mod validate;
 mod volumes;
 pub(crate) mod warnings;
 
+use api::Read as _;
 use api::core::v1::Pod;
 use apimachinery::field::{ErrorList, Path};
 use apimachinery::quantity::Quantity;
@@ -182,7 +183,8 @@ pub fn qos_class_of(pod: &Pod) -> &'static str {
     let reported = pod.status.as_ref().and_then(|status| status.qos_class.as_deref());
     let reported =
         ["Guaranteed", "Burstable", "BestEffort"].into_iter().find(|class| reported == Some(*class));
-    reported.unwrap_or_else(|| qos_class(&tree::to_value(&pod.spec).unwrap_or_default()))
+    let spec = || pod.spec.as_ref().and_then(|spec| spec.to_tree().ok()).unwrap_or_default();
+    reported.unwrap_or_else(|| qos_class(&spec()))
 }
 
 /// Computes the QoS class (upstream's `qos.ComputePodQOS`): `Guaranteed` if every container has CPU and
