@@ -45,6 +45,7 @@
 
 mod backup;
 pub mod bbolt;
+pub mod boxed_stream;
 pub mod client;
 pub mod disk;
 mod error;

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use etcd::boxed_stream::BoxedStream;
 use etcd::client::{self, Client};
 use etcd::proto::etcdserverpb::{
     CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest, RangeRequest,
 };
 use futures::StreamExt as _;
 use futures::stream::{self, FuturesUnordered};
-use http_body_util::{BodyExt as _, Empty};
+use http_body_util::{BodyExt as _, Full};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use tokio::time::Instant;
@@ -238,9 +239,9 @@ async fn metrics(endpoint: &str, name: &str) -> Result<f64, Box<dyn std::error::
         return Err("reading metrics over https is not supported".into());
     }
     let host = endpoint.trim_start_matches("http://").trim_end_matches('/');
-    let stream = tokio::net::TcpStream::connect(host).await?;
+    let stream: BoxedStream = Box::new(tokio::net::TcpStream::connect(host).await?);
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    let request = http::Request::get("/metrics").header("host", host).body(Empty::<Bytes>::new())?;
+    let request = http::Request::get("/metrics").header("host", host).body(Full::new(Bytes::new()))?;
     let read = async {
         let body = sender.send_request(request).await?.into_body().collect().await?.to_bytes();
         let text = std::str::from_utf8(&body)?;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use etcd::boxed_stream::BoxedStream;
 use etcd::v2::error;
 use http::{Method, Request, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full};
@@ -12,7 +13,6 @@ use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
@@ -108,18 +108,15 @@ impl Client {
             Some(tls) if secure => {
                 let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
                 let stream = tls.connect(name, stream).await.map_err(|error| error.to_string())?;
-                send(stream, request).await
+                send(Box::new(stream), request).await
             }
-            _ => send(stream, request).await,
+            _ => send(Box::new(stream), request).await,
         }
         .map_err(|error| error.to_string())
     }
 }
 
-async fn send(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    request: Request<Full<Bytes>>,
-) -> Result<HttpResponse, hyper::Error> {
+async fn send(stream: BoxedStream, request: Request<Full<Bytes>>) -> Result<HttpResponse, hyper::Error> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let talk = async {
         let response = sender.send_request(request).await?;

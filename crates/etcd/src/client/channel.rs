@@ -15,7 +15,6 @@ use hyper::body::Incoming;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 use tokio_rustls::TlsConnector;
 use tonic::body::Body;
@@ -24,6 +23,7 @@ use tonic::{Code, Status};
 
 use super::endpoint::{Address, Endpoint};
 use super::{Config, Error};
+use crate::boxed_stream::BoxedStream;
 use crate::proto::etcdserverpb::AuthenticateRequest;
 use crate::proto::etcdserverpb::auth_client::AuthClient;
 use crate::sync::Mutex;
@@ -95,9 +95,6 @@ struct Connection {
     scheme: Scheme,
     authority: Authority,
 }
-
-trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
 impl Channel {
     pub(super) fn new(config: Config) -> Result<Channel, Error> {
@@ -315,7 +312,7 @@ impl Inner {
     }
 
     async fn dial(&self, endpoint: &Endpoint) -> Result<(Http2<Body>, Scheme, Authority), BoxError> {
-        let stream: Box<dyn Stream> = match &endpoint.address {
+        let stream: BoxedStream = match &endpoint.address {
             Address::Tcp { host, port } => Box::new(linux::tcp::connect(host, *port).await?),
             Address::Unix(path) => Box::new(UnixStream::connect(path).await?),
         };
@@ -330,7 +327,7 @@ impl Inner {
         Ok((self.handshake(Box::new(stream)).await?, Scheme::HTTPS, authority))
     }
 
-    async fn handshake(&self, stream: Box<dyn Stream>) -> Result<Http2<Body>, BoxError> {
+    async fn handshake(&self, stream: BoxedStream) -> Result<Http2<Body>, BoxError> {
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
             .keep_alive_interval(self.config.keep_alive.max(MIN_KEEP_ALIVE))

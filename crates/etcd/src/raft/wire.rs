@@ -23,7 +23,6 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use shedding::{Pool, Share, Stream, Usage};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -35,6 +34,7 @@ use super::origin::{self, SpawnBlocking};
 use super::peer_metrics::PeerTraffic;
 use super::transfer::{IncomingSnapshot, Transfer};
 use super::{DiskFault, OutgoingMessage, failover};
+use crate::boxed_stream::BoxedStream;
 use crate::member::{Member, validate_member_url};
 use crate::server::Tls;
 use crate::store::Store;
@@ -328,7 +328,7 @@ impl Wire {
             tokio::spawn(async move {
                 let served = async {
                     match config {
-                        None => wire.drive(stream, &usage).await,
+                        None => wire.drive(Box::new(stream), &usage).await,
                         Some(config) => match timeout(CONNECT_TIMEOUT, tls::accept(&config, stream)).await {
                             Ok(Ok(stream)) => wire.admit(stream, from.ip(), &usage).await,
                             // A follower has checked whether this machine is up.
@@ -353,10 +353,10 @@ impl Wire {
             tracing::warn!(%from, "peer rejected: {why}");
             return;
         }
-        self.drive(stream, usage).await;
+        self.drive(Box::new(stream), usage).await;
     }
 
-    async fn drive(self, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, usage: &Arc<Usage>) {
+    async fn drive(self, stream: BoxedStream, usage: &Arc<Usage>) {
         let mut builder = auto::Builder::new(TokioExecutor::new());
         builder
             .http2()
@@ -568,29 +568,25 @@ fn address_of(url: &http::Uri) -> Option<(String, u16)> {
 }
 
 /// Opens an HTTP/2 connection to a peer URL. It is closed if a ping gets no response within `silence`.
-async fn connect<B>(url: &str, tls: Option<&ClientTls>, silence: Duration) -> Result<Http2<B>, TransportError>
-where
-    B: hyper::body::Body<Data = Bytes, Error = Infallible> + Send + Unpin + 'static,
-{
+async fn connect(
+    url: &str,
+    tls: Option<&ClientTls>,
+    silence: Duration,
+) -> Result<Http2<RequestBody>, TransportError> {
     let uri: http::Uri = url.parse()?;
     let (host, port) = address_of(&uri).ok_or("the URL has no host")?;
     let secure = uri.scheme_str() == Some("https");
     let stream = linux::tcp::connect(&host, port).await?;
     if !secure {
-        return handshake(stream, silence).await;
+        return handshake(Box::new(stream), silence).await;
     }
     let tls = tls.ok_or("no peer certificate is configured")?;
     let name = rustls::pki_types::ServerName::try_from(host)?;
-    handshake(tokio_rustls::TlsConnector::from(tls()).connect(name, stream).await?, silence).await
+    let stream = tokio_rustls::TlsConnector::from(tls()).connect(name, stream).await?;
+    handshake(Box::new(stream), silence).await
 }
 
-async fn handshake<B>(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    silence: Duration,
-) -> Result<Http2<B>, TransportError>
-where
-    B: hyper::body::Body<Data = Bytes, Error = Infallible> + Send + Unpin + 'static,
-{
+async fn handshake(stream: BoxedStream, silence: Duration) -> Result<Http2<RequestBody>, TransportError> {
     let (sender, connection) = hyper::client::conn::http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
         .keep_alive_interval(PEER_TIMEOUT / 2)
@@ -616,8 +612,9 @@ pub struct PeerReport {
 
 /// Asks the member at `url` for its view of the cluster.
 pub async fn probe(url: &str, tls: Option<&ClientTls>) -> Result<PeerReport, TransportError> {
-    let connection: Http2<Empty<Bytes>> = timeout(CONNECT_TIMEOUT, connect(url, tls, PEER_TIMEOUT)).await??;
-    let request = Request::builder().uri(format!("http://member{MEMBERS}")).body(Empty::new())?;
+    let connection = timeout(CONNECT_TIMEOUT, connect(url, tls, PEER_TIMEOUT)).await??;
+    let request =
+        Request::builder().uri(format!("http://member{MEMBERS}")).body(Empty::new().boxed_unsync())?;
     let response =
         timeout(CONNECT_TIMEOUT, connection.send(request)).await?.map_err(|failure| failure.error)?;
     let cluster = response.headers().get(CLUSTER).ok_or("the response has no cluster ID")?.to_str()?;
@@ -690,8 +687,8 @@ async fn request_id(
     tls: Option<&ClientTls>,
     request: http::request::Builder,
 ) -> Result<u64, TransportError> {
-    let connection: Http2<Empty<Bytes>> = timeout(CONNECT_TIMEOUT, connect(url, tls, PEER_TIMEOUT)).await??;
-    let request = request.body(Empty::new())?;
+    let connection = timeout(CONNECT_TIMEOUT, connect(url, tls, PEER_TIMEOUT)).await??;
+    let request = request.body(Empty::new().boxed_unsync())?;
     let (head, body) = connection.send(request).await.map_err(|failure| failure.error)?.into_parts();
     let body = http_body_util::Limited::new(body, 1 << 10).collect().await?.to_bytes();
     let message = String::from_utf8_lossy(&body);

@@ -11,7 +11,6 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use rustls::pki_types::CertificateDer;
 use shedding::{Share, Usage};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -22,6 +21,7 @@ use super::Server;
 use super::grpc::Body;
 use super::pings::PingCoalescer;
 use super::url_authority::UrlAuthorityRewriter;
+use crate::boxed_stream::BoxedStream;
 use http_plumbing::server::{CoalescingStream, ConnectionTask, Pool, StreamExecutor};
 
 /// The timeout for a TLS handshake, and for the headers of an HTTP/1.1 request.
@@ -145,7 +145,14 @@ async fn accept(
             }
             Ok(Stream::Unix(stream)) => {
                 let (server, handler) = (server.clone(), handler.clone());
-                connections.spawn(drive(server, handler, stream, Peer::default(), None, shutdown.clone()));
+                connections.spawn(drive(
+                    server,
+                    handler,
+                    Box::new(stream),
+                    Peer::default(),
+                    None,
+                    shutdown.clone(),
+                ));
             }
             Err(error) => {
                 // Probably out of file descriptors. Give other connections time to close.
@@ -170,14 +177,14 @@ async fn connection<F: ResponseFuture>(
 ) {
     let usage = Some(stream.usage());
     let Some(tls) = tls else {
-        return drive(server, handler, stream, Peer::default(), usage, shutdown).await;
+        return drive(server, handler, Box::new(stream), Peer::default(), usage, shutdown).await;
     };
     match timeout(HANDSHAKE_TIMEOUT, tls::accept(&tls, stream)).await {
         Ok(Ok(stream)) => {
             let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
             let peer =
                 if server.config().common_name_is_user { Peer::new(certificates) } else { Peer::default() };
-            drive(server, handler, stream, peer, usage, shutdown).await;
+            drive(server, handler, Box::new(stream), peer, usage, shutdown).await;
         }
         Ok(Err(error)) => tracing::debug!(%error, "TLS handshake"),
         Err(_) => {}
@@ -185,11 +192,7 @@ async fn connection<F: ResponseFuture>(
 }
 
 /// Serves one connection that the caller has accepted.
-pub async fn serve_one(
-    server: Server,
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    shutdown: CancellationToken,
-) {
+pub async fn serve_one(server: Server, stream: BoxedStream, shutdown: CancellationToken) {
     let handler =
         Arc::new(Handler { begin: Server::respond, pool: Pool::default(), only_health_and_metrics: false });
     drive(server, handler, stream, Peer::default(), None, shutdown).await;
@@ -198,7 +201,7 @@ pub async fn serve_one(
 async fn drive<F: ResponseFuture>(
     server: Server,
     handler: Arc<Handler<F>>,
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    stream: BoxedStream,
     peer: Peer,
     usage: Option<Arc<Usage>>,
     shutdown: CancellationToken,

@@ -143,7 +143,7 @@ impl Server {
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         shutdown: CancellationToken,
     ) {
-        connection::serve_one(self.clone(), stream, shutdown).await;
+        connection::serve_one(self.clone(), Box::new(stream), shutdown).await;
     }
 
     /// Runs the background tasks until `shutdown`: automatic compaction and the quota alarm.
