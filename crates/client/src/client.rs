@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::meta::v1::{DeleteOptions, ListMeta};
-use apimachinery::codec;
 use apimachinery::managed_fields::without_managed_fields;
 use apimachinery::status::{Status, reason};
 use bytes::Bytes;
@@ -15,6 +14,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use crate::call::{Call, Reply, delete_body, encode, json, one};
 use crate::request::{Query, joined, path};
 use crate::watch::Frames;
 use crate::{
@@ -98,7 +98,7 @@ impl Client {
 
     /// Reads one object. `namespace` is empty for cluster-scoped kinds, here and below.
     pub async fn get<K: Kind>(&self, namespace: &str, name: &str) -> Result<K> {
-        self.typed(Method::GET, one(&K::gvr(), namespace, name, "")?, "", Bytes::new()).await
+        self.send(Call::get(K::gvr(), namespace, name)).await?.decode(K::read)
     }
 
     /// Lists one namespace, or with an empty `namespace` all of them.
@@ -113,15 +113,12 @@ impl Client {
 
     /// Creates an object in the namespace that it names.
     pub async fn create<K: Kind + Serialize>(&self, object: &K) -> Result<K> {
-        let namespace = object.metadata().namespace.as_deref().unwrap_or_default();
-        self.typed(Method::POST, path(&K::gvr(), namespace, "", "")?, JSON, json(object)?).await
+        self.send(Call::create(K::gvr(), object.metadata(), encode(object))).await?.decode(K::read)
     }
 
     /// As [`Client::create`], for callers that ignore the response.
     pub async fn create_without_response<K: Kind + Serialize>(&self, object: &K) -> Result<()> {
-        let namespace = object.metadata().namespace.as_deref().unwrap_or_default();
-        self.send_without_response(&Method::POST, &path(&K::gvr(), namespace, "", "")?, JSON, &json(object)?)
-            .await
+        self.send_without_response(Call::create(K::gvr(), object.metadata(), encode(object))).await
     }
 
     /// As [`Client::create`], but returns only the metadata, without managed fields. Decoding a whole object
@@ -129,13 +126,12 @@ impl Client {
     /// client still requests the whole object, because the server's audit log records only what the response
     /// contains.
     pub async fn create_brief<K: Kind + Serialize>(&self, object: &K) -> Result<PartialObject> {
-        let namespace = object.metadata().namespace.as_deref().unwrap_or_default();
-        self.brief(Method::POST, path(&K::gvr(), namespace, "", "")?, JSON, JSON, json(object)?).await
+        self.send(Call::create(K::gvr(), object.metadata(), encode(object))).await?.decode(read_brief)
     }
 
     /// As [`Client::update`], but returns [only the metadata](Client::create_brief).
     pub async fn update_brief<K: Kind + Serialize>(&self, object: &K) -> Result<PartialObject> {
-        self.brief(Method::PUT, path_of(object, "")?, JSON, JSON, json(object)?).await
+        self.send(Call::update(K::gvr(), object.metadata(), "", encode(object))).await?.decode(read_brief)
     }
 
     /// Replaces an object's status, and returns [only the metadata](Client::create_brief). `body` is the
@@ -145,32 +141,34 @@ impl Client {
         object: &K,
         body: &impl Serialize,
     ) -> Result<PartialObject> {
-        self.brief(Method::PUT, path_of(object, "status")?, JSON, JSON, json(body)?).await
+        self.send(Call::update(K::gvr(), object.metadata(), "status", json(body))).await?.decode(read_brief)
     }
 
     /// Replaces an object; its resourceVersion, if set, must be the current one.
     pub async fn update<K: Kind + Serialize>(&self, object: &K) -> Result<K> {
-        self.update_subresource(object, "").await
+        self.send(Call::update(K::gvr(), object.metadata(), "", encode(object))).await?.decode(K::read)
     }
 
     /// Replaces an object's status.
     pub async fn update_status<K: Kind + Serialize>(&self, object: &K) -> Result<K> {
-        self.update_subresource(object, "status").await
+        self.send(Call::update(K::gvr(), object.metadata(), "status", encode(object))).await?.decode(K::read)
     }
 
     /// Replaces an object through one of its subresources.
     pub async fn update_subresource<K: Kind + Serialize>(&self, object: &K, subresource: &str) -> Result<K> {
-        self.typed(Method::PUT, path_of(object, subresource)?, JSON, json(object)?).await
+        self.send(Call::update(K::gvr(), object.metadata(), subresource, encode(object)))
+            .await?
+            .decode(K::read)
     }
 
     /// Patches an object.
     pub async fn patch<K: Kind>(&self, namespace: &str, name: &str, patch: &Patch) -> Result<K> {
-        self.patch_subresource(namespace, name, patch, "").await
+        self.send(Call::patch(K::gvr(), namespace, name, patch, "")).await?.decode(K::read)
     }
 
     /// Patches an object's status.
     pub async fn patch_status<K: Kind>(&self, namespace: &str, name: &str, patch: &Patch) -> Result<K> {
-        self.patch_subresource(namespace, name, patch, "status").await
+        self.send(Call::patch(K::gvr(), namespace, name, patch, "status")).await?.decode(K::read)
     }
 
     /// Patches an object or one of its subresources, for callers that ignore the response.
@@ -181,8 +179,7 @@ impl Client {
         patch: &Patch,
         subresource: &str,
     ) -> Result<()> {
-        let (uri, body) = patch_request(&K::gvr(), namespace, name, patch, subresource)?;
-        self.send_without_response(&Method::PATCH, &uri, patch.content_type(), &body).await
+        self.send_without_response(Call::patch(K::gvr(), namespace, name, patch, subresource)).await
     }
 
     /// Patches a subresource of an object.
@@ -193,13 +190,12 @@ impl Client {
         patch: &Patch,
         subresource: &str,
     ) -> Result<K> {
-        let (uri, body) = patch_request(&K::gvr(), namespace, name, patch, subresource)?;
-        self.typed(Method::PATCH, uri, patch.content_type(), body).await
+        self.send(Call::patch(K::gvr(), namespace, name, patch, subresource)).await?.decode(K::read)
     }
 
     /// Deletes an object. The response (the terminating object, or a `Status`) is not returned.
     pub async fn delete<K: Kind>(&self, namespace: &str, name: &str, options: &DeleteOptions) -> Result<()> {
-        self.delete_as(&K::gvr(), namespace, name, options).await
+        self.send_without_response(Call::delete(&K::gvr(), namespace, name, options)).await
     }
 
     /// Deletes everything that the parameters select in a namespace.
@@ -253,17 +249,14 @@ impl Client {
         self.get_path(&query.on(joined(segments)?)).await
     }
 
-    pub(crate) async fn list_as<T: DeserializeOwned>(
+    pub(crate) async fn list_as(
         &self,
         gvr: &Gvr,
         namespace: &str,
         params: &ListParams,
         accept: &'static str,
-    ) -> Result<List<T>> {
-        let mut query = Query::default();
-        params.query(&mut query);
-        let uri = query.on(path(gvr, namespace, "", "")?);
-        self.fetch(Method::GET, uri, ("", accept), Bytes::new(), parse).await
+    ) -> Result<List<Box<RawValue>>> {
+        self.send(Call::list(gvr, namespace, params, accept)).await?.decode(read_list)
     }
 
     pub(crate) async fn watch_frames(
@@ -278,7 +271,8 @@ impl Client {
         query.text("allowWatchBookmarks", "true");
         params.query(&mut query);
         let uri = query.on(path(gvr, namespace, "", "")?);
-        let response = self.send_for_body(&Method::GET, &uri, ("", accept), &Bytes::new(), false).await?;
+        let call = Call { accept, ..Call::new(Method::GET, uri, "", Bytes::new()) };
+        let response = Box::pin(self.ask(&call, false)).await?;
         Ok(Frames::new(response.into_body()))
     }
 
@@ -289,9 +283,7 @@ impl Client {
         name: &str,
         options: &DeleteOptions,
     ) -> Result<()> {
-        let body = delete_body(options)?;
-        let uri = one(gvr, namespace, name, "")?;
-        self.send_without_response(&Method::DELETE, &uri, JSON, &body).await
+        self.send_without_response(Call::delete(gvr, namespace, name, options)).await
     }
 
     pub(crate) async fn delete_collection_as(
@@ -305,18 +297,7 @@ impl Client {
         params.query(&mut query);
         let uri = query.on(path(gvr, namespace, "", "")?);
         let body = delete_body(options)?;
-        self.send_without_response(&Method::DELETE, &uri, JSON, &body).await
-    }
-
-    /// As [`Client::call`], for a kind.
-    async fn typed<K: Kind>(
-        &self,
-        method: Method,
-        uri: String,
-        content_type: &'static str,
-        body: Bytes,
-    ) -> Result<K> {
-        self.fetch(method, uri, (content_type, JSON), body, K::read).await
+        self.send_without_response(Ok(Call::new(Method::DELETE, uri, JSON, body))).await
     }
 
     /// As [`Client::call`], for the metadata without managed fields.
@@ -328,7 +309,7 @@ impl Client {
         accept: &'static str,
         body: Bytes,
     ) -> Result<PartialObject> {
-        self.fetch(method, uri, (content_type, accept), body, read_brief).await
+        self.send(Ok(Call { accept, ..Call::new(method, uri, content_type, body) })).await?.decode(read_brief)
     }
 
     pub(crate) async fn call<T: DeserializeOwned>(
@@ -338,68 +319,43 @@ impl Client {
         content_type: &'static str,
         body: Bytes,
     ) -> Result<T> {
-        self.fetch(method, uri, (content_type, JSON), body, parse).await
+        self.send(Ok(Call::new(method, uri, content_type, body))).await?.decode(parse)
     }
 
-    /// Decodes a successful response with `read`. `types` are the request's `Content-Type` and `Accept`.
-    async fn fetch<T>(
-        &self,
-        method: Method,
-        uri: String,
-        types: (&'static str, &'static str),
-        body: Bytes,
-        read: fn(&str) -> serde_json::Result<T>,
-    ) -> Result<T> {
-        let response = self.send_for_body(&method, &uri, types, &body, false).await?;
-        let response_body = collect(response.into_body()).await?;
-        let broken = |error: &dyn std::fmt::Display| Error::decode(format!("{method} {uri}: {error}"));
-        let text = str::from_utf8(&response_body).map_err(|error| broken(&error))?;
-        read(text).map_err(|error| broken(&error))
+    /// Returns the body of a successful response.
+    ///
+    /// The future is boxed so that its code and state are not duplicated for every kind, in every caller.
+    #[inline(never)]
+    fn send(&self, call: Result<Call>) -> BoxFuture<'_, Result<Reply>> {
+        Box::pin(async move {
+            let call = call?;
+            let response = self.ask(&call, false).await?;
+            let body = collect(response.into_body()).await?;
+            Ok(Reply { method: call.method, uri: call.uri, body })
+        })
     }
 
     /// Sends a request, and returns only whether it succeeded.
-    async fn send_without_response(
-        &self,
-        method: &Method,
-        uri: &str,
-        content_type: &'static str,
-        body: &Bytes,
-    ) -> Result<()> {
-        let response = self.send_for_body(method, uri, (content_type, JSON), body, true).await?;
-        // Drain the body, so that the connection can be reused.
-        collect(response.into_body()).await.map(drop)
+    #[inline(never)]
+    fn send_without_response(&self, call: Result<Call>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let call = call?;
+            let response = self.ask(&call, true).await?;
+            // Drain the body, so that the connection can be reused.
+            collect(response.into_body()).await.map(drop)
+        })
     }
 
     /// Returns a successful response, retrying while the server sends `Retry-After`.
-    ///
-    /// The future is boxed so that its code and state are not duplicated in every caller.
-    #[inline(never)]
-    fn send_for_body<'a>(
-        &'a self,
-        method: &'a Method,
-        uri: &'a str,
-        types: (&'static str, &'static str),
-        body: &'a Bytes,
-        send_without_response: bool,
-    ) -> BoxFuture<'a, Result<Response<Body>>> {
-        Box::pin(self.ask(method, uri, types, body, send_without_response))
-    }
-
-    async fn ask(
-        &self,
-        method: &Method,
-        uri: &str,
-        (content_type, accept): (&'static str, &'static str),
-        body: &Bytes,
-        send_without_response: bool,
-    ) -> Result<Response<Body>> {
+    async fn ask(&self, call: &Call, discard_response: bool) -> Result<Response<Body>> {
+        let Call { method, uri, content_type, accept, body } = call;
         let mut tries = 0;
         loop {
-            let mut request = Request::builder().method(method).uri(uri).header(header::ACCEPT, accept);
+            let mut request = Request::builder().method(method).uri(uri).header(header::ACCEPT, *accept);
             if !content_type.is_empty() {
-                request = request.header(header::CONTENT_TYPE, content_type);
+                request = request.header(header::CONTENT_TYPE, *content_type);
             }
-            if send_without_response {
+            if discard_response {
                 request = request.extension(DiscardResponse);
             }
             let response = self.raw(request.body(body.clone()).map_err(Error::request)?).await?;
@@ -433,65 +389,21 @@ fn parse<T: DeserializeOwned>(text: &str) -> serde_json::Result<T> {
     serde_json::from_str(text)
 }
 
+fn read_list(text: &str) -> serde_json::Result<List<Box<RawValue>>> {
+    serde_json::from_str(text)
+}
+
 fn read_brief(text: &str) -> serde_json::Result<PartialObject> {
     <PartialObject as api::Read>::read(&without_managed_fields(text))
 }
 
 /// Decodes each item with [`api::Read::read`], so that one unusual item does not fail the list.
 pub(crate) fn read_items<K: api::Read>(list: List<Box<RawValue>>) -> Result<List<K>> {
-    let items: serde_json::Result<_> = list.items.iter().map(|item| K::read(item.get())).collect();
-    Ok(List { metadata: list.metadata, items: items.map_err(Error::decode)? })
-}
-
-/// The URI and body of a patch request.
-pub(crate) fn patch_request(
-    gvr: &Gvr,
-    namespace: &str,
-    name: &str,
-    patch: &Patch,
-    subresource: &str,
-) -> Result<(String, Bytes)> {
-    let mut query = Query::default();
-    patch.query(&mut query);
-    Ok((query.on(one(gvr, namespace, name, subresource)?), json(patch.body())?))
-}
-
-/// The path of an object, or of one of its subresources.
-fn path_of<K: Kind>(object: &K, subresource: &str) -> Result<String> {
-    let meta = object.metadata();
-    let namespace = meta.namespace.as_deref().unwrap_or_default();
-    one(&K::gvr(), namespace, meta.name.as_deref().unwrap_or_default(), subresource)
-}
-
-/// The path of one object. An empty name is an error, because it would address the collection.
-pub(crate) fn one(gvr: &Gvr, namespace: &str, name: &str, subresource: &str) -> Result<String> {
-    if name.is_empty() {
-        return Err(Error::request(format!("{} without a name", gvr.resource)));
+    let mut items = Vec::with_capacity(list.items.len());
+    for item in &list.items {
+        items.push(K::read(item.get()).map_err(Error::decode)?);
     }
-    path(gvr, namespace, name, subresource)
-}
-
-/// Encodes a body with the same escapes as Go's encoder. Data that an API server stores byte for byte, such
-/// as a ControllerRevision's, is then identical for Go clients and this one.
-pub(crate) fn json<T: Serialize + ?Sized>(value: &T) -> Result<Bytes> {
-    let mut text = Vec::with_capacity(1024);
-    serde_json::to_writer(&mut text, value).map_err(Error::request)?;
-    // 0xe2 is the first byte of U+2028 and U+2029.
-    if memchr::memchr3(b'<', b'>', b'&', &text).or_else(|| memchr::memchr(0xe2, &text)).is_none() {
-        return Ok(text.into());
-    }
-    let mut escaped = Vec::with_capacity(text.len() + 64);
-    codec::json::compact(&text, &mut escaped).map_err(Error::request)?;
-    Ok(escaped.into())
-}
-
-fn delete_body(options: &DeleteOptions) -> Result<Bytes> {
-    let named = DeleteOptions {
-        api_version: Some("v1".into()),
-        kind: Some("DeleteOptions".into()),
-        ..options.clone()
-    };
-    json(&named)
+    Ok(List { metadata: list.metadata, items })
 }
 
 async fn collect(body: Body) -> Result<Bytes> {
@@ -525,17 +437,4 @@ pub(crate) fn failure(code: http::StatusCode, body: &[u8]) -> Error {
     let text: String = String::from_utf8_lossy(body).chars().take(2048).collect();
     let message = if text.trim().is_empty() { format!("the server responded with {code}") } else { text };
     Error::Status(Box::new(Status::failure(code.as_u16(), reason, message)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn bodies_have_go_s_escapes() {
-        let check = |text: &str, expect: &str| assert_eq!(json(text).unwrap(), expect.as_bytes());
-        check("a = b", r#""a = b""#);
-        check("a && b <c>\u{2028}", r#""a \u0026\u0026 b \u003cc\u003e\u2028""#);
-        check("\u{2014}\n", "\"\u{2014}\\n\"");
-    }
 }

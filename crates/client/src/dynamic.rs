@@ -8,7 +8,8 @@ use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use tree::Value;
 
-use crate::client::{JSON, json, one, patch_request, read_items};
+use crate::call::{json, one, patch_request};
+use crate::client::{JSON, read_items};
 use crate::request::path;
 use crate::{Client, Error, Gvr, List, ListParams, PartialObject, Patch, Result};
 

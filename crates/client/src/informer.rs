@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use apimachinery::clock::Entropy;
+use futures::future::BoxFuture;
 use tasks::Tasks;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -46,7 +47,7 @@ type Handler<K> = Box<dyn FnMut(&Event<K>) + Send>;
 
 /// Keeps a [`Store`] of one kind up to date, and notifies handlers of changes. Cheap to clone.
 pub struct Informer<K> {
-    inner: Arc<Inner<K>>,
+    inner: Arc<Inner<InformerCache<K>>>,
 }
 
 impl<K> Clone for Informer<K> {
@@ -55,11 +56,21 @@ impl<K> Clone for Informer<K> {
     }
 }
 
-struct Inner<K> {
+struct Inner<C: ?Sized> {
     reflector: Reflector,
-    kept: InformerCache<K>,
     running: AtomicBool,
+    kept: C,
 }
+
+/// An [`InformerCache`] of any kind.
+trait AnyCache: ObjectSink {
+    fn synced(&self) -> &CancellationToken;
+    fn drop_handlers(&self);
+}
+
+/// An informer of any kind. All kinds share its futures and their code.
+#[derive(Clone)]
+pub(crate) struct AnyInformer(Arc<Inner<dyn AnyCache>>);
 
 /// The cached objects and their event handlers.
 struct InformerCache<K> {
@@ -172,40 +183,74 @@ impl<K: Object> Informer<K> {
 
     /// Waits for [`Informer::has_synced`]; false if `shutdown` came first.
     pub async fn wait_for_sync(&self, shutdown: &CancellationToken) -> bool {
-        tokio::select! {
-            biased;
-            () = self.inner.kept.synced.cancelled() => true,
-            () = shutdown.cancelled() => false,
-        }
+        self.erased().wait_for_sync(shutdown).await
     }
 
     /// Runs in the background until shutdown. It is vital: after a panic, its handlers may have missed a change.
     pub fn start(&self, tasks: &Tasks) {
-        let (informer, shutdown) = (self.clone(), tasks.shutdown().clone());
-        tasks.graceful().vital("informer", async move { informer.run(shutdown).await });
+        self.erased().start(tasks);
     }
 
     /// Runs until `shutdown`, then drops the handlers. A second run of the same informer returns at once.
     pub async fn run(&self, shutdown: CancellationToken) {
-        if self.inner.running.swap(true, Ordering::SeqCst) {
-            return;
-        }
-        let _running = HandlerGuard(&self.inner.kept.handlers);
-        tokio::select! {
-            biased;
-            () = shutdown.cancelled() => {}
-            () = self.inner.reflector.follow(&self.inner.kept) => {}
-        }
+        self.erased().run(shutdown).await;
+    }
+
+    pub(crate) fn erased(&self) -> AnyInformer {
+        AnyInformer(self.inner.clone())
+    }
+}
+
+impl AnyInformer {
+    #[inline(never)]
+    pub(crate) fn wait_for_sync(self, shutdown: &CancellationToken) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            tokio::select! {
+                biased;
+                () = self.0.kept.synced().cancelled() => true,
+                () = shutdown.cancelled() => false,
+            }
+        })
+    }
+
+    pub(crate) fn start(self, tasks: &Tasks) {
+        tasks.graceful().vital("informer", self.run(tasks.shutdown().clone()));
+    }
+
+    #[inline(never)]
+    fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            if self.0.running.swap(true, Ordering::SeqCst) {
+                return;
+            }
+            let _running = HandlerGuard(&self.0.kept);
+            tokio::select! {
+                biased;
+                () = shutdown.cancelled() => {}
+                () = self.0.reflector.follow(&self.0.kept) => {}
+            }
+        })
     }
 }
 
 /// Drops the handlers when the run ends, however it ends. Most handlers hold a controller that holds the
 /// informer, and that reference cycle would leak both.
-struct HandlerGuard<'a, K>(&'a Mutex<Vec<Handler<K>>>);
+struct HandlerGuard<'a>(&'a dyn AnyCache);
 
-impl<K> Drop for HandlerGuard<'_, K> {
+impl Drop for HandlerGuard<'_> {
     fn drop(&mut self) {
-        let handlers = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        self.0.drop_handlers();
+    }
+}
+
+impl<K: Object> AnyCache for InformerCache<K> {
+    fn synced(&self) -> &CancellationToken {
+        &self.synced
+    }
+
+    fn drop_handlers(&self) {
+        // The lock is released before the handlers are dropped.
+        let handlers = std::mem::take(&mut *self.handlers());
         drop(handlers);
     }
 }
@@ -244,7 +289,7 @@ impl<K: Object> InformerCache<K> {
 
 impl<K: Object> ObjectSink for InformerCache<K> {
     fn begin(&self) {
-        self.listed.take();
+        self.listed.clear();
     }
 
     fn listed(&self, change: Change, object: &str) -> Result<()> {
@@ -257,32 +302,8 @@ impl<K: Object> ObjectSink for InformerCache<K> {
     }
 
     fn complete(&self) {
-        let items = self.listed.take();
         let mut handlers = self.handlers();
-        let mut gone = self.store.list();
-        gone.retain(|old| items.get(old.namespace(), old.name()).is_none());
-        let (mut events, mut successors) = (Vec::new(), Vec::new());
-        for new in items.list() {
-            match self.store.get(new.namespace(), new.name()) {
-                Some(old) if old.is_same(&new) => events.push(Event::Updated { old, new }),
-                Some(old) => {
-                    gone.push(old);
-                    successors.push(new);
-                }
-                None => events.push(Event::Added(new)),
-            }
-        }
-        // Apply the list atomically: half a list is a state that never existed, and the first handler wakes
-        // workers that would act on it.
-        self.store.change(&gone, events.iter().map(Event::object));
-        for old in gone {
-            notify(&mut handlers, &Event::Deleted(old));
-        }
-        // Only now, for the reason given in `put`.
-        self.store.change(&[], successors.iter());
-        for event in successors.into_iter().map(Event::Added).chain(events) {
-            notify(&mut handlers, &event);
-        }
+        self.store.replace(&self.listed, &mut |event| notify(&mut handlers, event));
         drop(handlers);
         self.synced.cancel();
     }

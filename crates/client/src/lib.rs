@@ -62,6 +62,7 @@
 //! # }
 //! ```
 
+mod call;
 mod client;
 mod discovery;
 mod dynamic;

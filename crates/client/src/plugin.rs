@@ -165,7 +165,7 @@ impl Plugin {
         let source = self.source.clone();
         // The run outlives the request. Otherwise a plugin that is slower than the request timeout would
         // never succeed.
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             let issued = match source {
                 Source::Program(program) => program.credentials().await,
                 Source::Runner(runner) => runner().await,

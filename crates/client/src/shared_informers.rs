@@ -2,20 +2,17 @@
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use apimachinery::clock::Entropy;
 use tasks::Tasks;
 use tokio_util::sync::CancellationToken;
 
+use crate::informer::AnyInformer;
 use crate::{Client, Gvr, Informer, Kind, ListParams, Object};
 
 /// The resource, the type that its objects are decoded into, and the selectors.
 type EntryKey = (Gvr, &'static str, ListParams);
-type Start = Box<dyn Fn(&Tasks) + Send>;
-type Wait = Box<dyn Fn(CancellationToken) -> Pin<Box<dyn Future<Output = bool> + Send>> + Send>;
 
 /// A factory of informers over all namespaces. Cheap to clone; clones share.
 #[derive(Clone)]
@@ -33,10 +30,23 @@ struct Inner {
 
 struct Entry {
     informer: Box<dyn Any + Send>,
-    start: Start,
-    wait: Wait,
+    erased: AnyInformer,
     /// Stops the informer. Set once it runs.
     stop: Option<CancellationToken>,
+}
+
+// These two are outside `SharedInformers::shared`, which is compiled for every kind.
+fn find<'a>(entries: &'a BTreeMap<EntryKey, Entry>, key: &EntryKey) -> Option<&'a dyn Any> {
+    Some(&*entries.get(key)?.informer)
+}
+
+fn insert(
+    entries: &mut BTreeMap<EntryKey, Entry>,
+    key: EntryKey,
+    informer: Box<dyn Any + Send>,
+    erased: AnyInformer,
+) {
+    entries.insert(key, Entry { informer, erased, stop: None });
 }
 
 impl SharedInformers {
@@ -87,24 +97,19 @@ impl SharedInformers {
     }
 
     fn shared<K: Object>(&self, key: EntryKey, make: impl FnOnce() -> Informer<K>) -> Informer<K> {
-        self.requested().insert(key.clone());
-        let mut entries = self.entries();
-        if let Some(found) = entries.get(&key).and_then(|e| e.informer.downcast_ref::<Informer<K>>()) {
+        let mut entries = self.request(&key);
+        if let Some(found) = find(&entries, &key).and_then(<dyn Any>::downcast_ref::<Informer<K>>) {
             return found.clone();
         }
         let informer = make();
-        let (runner, waiter) = (informer.clone(), informer.clone());
-        let entry = Entry {
-            informer: Box::new(informer.clone()),
-            start: Box::new(move |tasks| runner.start(tasks)),
-            wait: Box::new(move |shutdown| {
-                let waiter = waiter.clone();
-                Box::pin(async move { waiter.wait_for_sync(&shutdown).await })
-            }),
-            stop: None,
-        };
-        entries.insert(key, entry);
+        insert(&mut entries, key, Box::new(informer.clone()), informer.erased());
         informer
+    }
+
+    /// Notes that this handle waits for the informer, and locks the entries.
+    fn request(&self, key: &EntryKey) -> MutexGuard<'_, BTreeMap<EntryKey, Entry>> {
+        self.requested().insert(key.clone());
+        self.entries()
     }
 
     /// Starts the requested informers that are not running yet. May be called again after more were requested.
@@ -112,7 +117,7 @@ impl SharedInformers {
         for entry in self.entries().values_mut() {
             if entry.stop.is_none() {
                 let stop = tasks.shutdown().child_token();
-                (entry.start)(&tasks.until(stop.clone()));
+                entry.erased.clone().start(&tasks.until(stop.clone()));
                 entry.stop = Some(stop);
             }
         }
@@ -133,12 +138,12 @@ impl SharedInformers {
     /// Waits until all informers requested through this handle so far have synced, including those that are
     /// not started yet. Returns false if `shutdown` came first.
     pub async fn wait_for_sync(&self, shutdown: &CancellationToken) -> bool {
-        let waits: Vec<_> = {
+        let informers: Vec<_> = {
             let (requested, entries) = (self.requested(), self.entries());
-            requested.iter().filter_map(|key| entries.get(key)).map(|e| (e.wait)(shutdown.clone())).collect()
+            requested.iter().filter_map(|key| entries.get(key)).map(|entry| entry.erased.clone()).collect()
         };
-        for wait in waits {
-            if !wait.await {
+        for informer in informers {
+            if !informer.wait_for_sync(shutdown).await {
                 return false;
             }
         }

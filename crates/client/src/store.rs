@@ -15,7 +15,7 @@ use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::time::Instant;
 
 use crate::progress::Progress;
-use crate::{Key, Object, Receipt, key_of};
+use crate::{Event, Key, Object, Receipt};
 
 type IndexFn = Box<dyn Fn(&SortedObject) -> Vec<String> + Send + Sync>;
 
@@ -69,12 +69,12 @@ impl<K: Object> Store<K> {
 
     /// All objects.
     pub fn list(&self) -> Vec<Arc<K>> {
-        self.read().objects.iter().map(SortedObject::object).collect()
+        typed_list(self.read().objects.iter())
     }
 
     /// All objects of one namespace.
     pub fn list_namespace(&self, namespace: &str) -> Vec<Arc<K>> {
-        self.read().in_namespace(namespace).map(SortedObject::object).collect()
+        typed_list(self.read().in_namespace(namespace))
     }
 
     /// Whether a namespace has any objects.
@@ -113,20 +113,18 @@ impl<K: Object> Store<K> {
 
     /// The objects under a value of an index; none if there is no index of that name.
     pub fn by_index(&self, name: &str, value: &str) -> Vec<Arc<K>> {
-        self.read().under(name, value).map(SortedObject::object).collect()
+        typed_list(self.read().under(name, value))
     }
 
     /// The objects under any of several values, from one consistent snapshot.
     pub fn by_index_any(&self, name: &str, values: impl Iterator<Item = String>) -> Vec<Arc<K>> {
         let core = self.read();
-        let mut sets: Vec<_> =
-            values.map(|value| core.under(name, &value)).filter(|set| set.len() > 0).collect();
+        let sets: Vec<_> = values.map(|value| core.under(name, &value)).filter(|set| set.len() > 0).collect();
         // The common case, and already sorted.
-        if let [only] = &mut sets[..] {
-            return only.map(SortedObject::object).collect();
+        if let [only] = &sets[..] {
+            return typed_list(only.clone());
         }
-        let found: BTreeSet<_> = sets.into_iter().flatten().collect();
-        found.into_iter().map(SortedObject::object).collect()
+        typed_list(union(sets).into_iter())
     }
 
     /// The number of objects that [`Store::by_index`] would return.
@@ -136,12 +134,7 @@ impl<K: Object> Store<K> {
 
     /// The values that an index has at the moment, sorted.
     pub fn index_values(&self, name: &str) -> Vec<String> {
-        let core = self.read();
-        let mut values =
-            Vec::from_iter(core.indexes.get(name).into_iter().flat_map(|it| it.found.keys().cloned()));
-        count_reads(values.len());
-        values.sort_unstable();
-        values
+        self.read().index_values(name)
     }
 
     /// Inserts an object, and returns the one that it replaces.
@@ -154,29 +147,110 @@ impl<K: Object> Store<K> {
         self.write().remove(key).map(SortedObject::into_object)
     }
 
-    /// Atomically removes some objects and inserts others.
-    pub(crate) fn change<'a>(&self, gone: &[Arc<K>], set: impl Iterator<Item = &'a Arc<K>>) {
-        let mut core = self.write();
-        gone.iter().for_each(|object| drop(core.remove(&key_of(&**object))));
-        set.for_each(|object| drop(core.put(SortedObject(object.clone()))));
+    /// Moves the objects of `listed` here, in place of this store's, and reports each change. The caller must be
+    /// the only writer.
+    pub(crate) fn replace(&self, listed: &Store<K>, notify: &mut dyn FnMut(&Event<K>)) {
+        replace(&self.inner, &listed.inner, &mut |event| {
+            notify(&match event {
+                AnyEvent::Added(new) => Event::Added(new.into_object()),
+                AnyEvent::Updated { old, new } => {
+                    Event::Updated { old: old.into_object(), new: new.into_object() }
+                }
+                AnyEvent::Deleted(old) => Event::Deleted(old.into_object()),
+            });
+        });
     }
 
     /// The keys of all objects.
     pub fn keys(&self) -> Vec<Key> {
-        self.read().objects.iter().map(SortedObject::key).collect()
+        self.read().keys()
     }
 
-    /// Moves all objects and indexes to a new store, and leaves this one empty.
-    pub(crate) fn take(&self) -> Store<K> {
-        Store { inner: Arc::new(RwLock::new(std::mem::take(&mut self.write()))), kind: PhantomData }
+    /// Removes all objects and indexes.
+    pub(crate) fn clear(&self) {
+        *self.write() = Core::default();
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Core> {
-        self.inner.read().unwrap_or_else(|poisoned| poisoned.into_inner())
+        read(&self.inner)
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Core> {
-        self.inner.write().unwrap_or_else(|poisoned| poisoned.into_inner())
+        write(&self.inner)
+    }
+}
+
+fn read(core: &RwLock<Core>) -> RwLockReadGuard<'_, Core> {
+    core.read().unwrap_or_else(|poisoned| poisoned.into_inner())
+}
+
+fn write(core: &RwLock<Core>) -> RwLockWriteGuard<'_, Core> {
+    core.write().unwrap_or_else(|poisoned| poisoned.into_inner())
+}
+
+/// A plain loop is much less code for each kind than `collect`.
+fn typed_list<'a, K: Object>(objects: impl Iterator<Item = &'a SortedObject>) -> Vec<Arc<K>> {
+    let mut list = Vec::with_capacity(objects.size_hint().0);
+    for object in objects {
+        list.push(object.object());
+    }
+    list
+}
+
+fn union(sets: Vec<btree_set::Iter<'_, SortedObject>>) -> BTreeSet<&SortedObject> {
+    sets.into_iter().flatten().collect()
+}
+
+/// An [`Event`] without the objects' type.
+enum AnyEvent {
+    Added(SortedObject),
+    Updated { old: SortedObject, new: SortedObject },
+    Deleted(SortedObject),
+}
+
+/// See [`Store::replace`].
+fn replace(store: &RwLock<Core>, listed: &RwLock<Core>, notify: &mut dyn FnMut(AnyEvent)) {
+    let listed = std::mem::take(&mut *write(listed)).objects;
+    let (mut gone, mut events, mut successors) = (Vec::new(), Vec::new(), Vec::new());
+    {
+        let core = read(store);
+        gone.extend(core.objects.difference(&listed).cloned());
+        for new in listed {
+            match core.objects.get(&new).cloned() {
+                Some(old) if old.0.has_same_uid(&new) => events.push(AnyEvent::Updated { old, new }),
+                Some(old) => {
+                    gone.push(old);
+                    successors.push(new);
+                }
+                None => events.push(AnyEvent::Added(new)),
+            }
+        }
+    }
+    // Apply the list atomically: half a list is a state that never existed, and the first handler wakes
+    // workers that would act on it.
+    {
+        let mut core = write(store);
+        for old in &gone {
+            core.remove(&old.key());
+        }
+        for event in &events {
+            if let AnyEvent::Added(new) | AnyEvent::Updated { new, .. } = event {
+                core.put(new.clone());
+            }
+        }
+    }
+    for old in gone {
+        notify(AnyEvent::Deleted(old));
+    }
+    // Handlers that keep state about an object must see its deletion before a worker can act on its successor.
+    {
+        let mut core = write(store);
+        for new in &successors {
+            core.put(new.clone());
+        }
+    }
+    for event in successors.into_iter().map(AnyEvent::Added).chain(events) {
+        notify(event);
     }
 }
 
@@ -214,11 +288,16 @@ impl Ord for dyn NamespacedName + '_ {
 /// An object of any kind.
 trait AnyObject: Any + Send + Sync {
     fn namespace_and_name(&self) -> (&str, &str);
+    fn has_same_uid(&self, other: &SortedObject) -> bool;
 }
 
 impl<K: Object> AnyObject for K {
     fn namespace_and_name(&self) -> (&str, &str) {
         (self.namespace(), self.name())
+    }
+
+    fn has_same_uid(&self, other: &SortedObject) -> bool {
+        self.is_same(other.typed())
     }
 }
 
@@ -331,6 +410,18 @@ impl Index {
 }
 
 impl Core {
+    fn keys(&self) -> Vec<Key> {
+        self.objects.iter().map(SortedObject::key).collect()
+    }
+
+    fn index_values(&self, name: &str) -> Vec<String> {
+        let mut values =
+            Vec::from_iter(self.indexes.get(name).into_iter().flat_map(|it| it.found.keys().cloned()));
+        count_reads(values.len());
+        values.sort_unstable();
+        values
+    }
+
     fn get(&self, namespace: &str, name: &str) -> Option<&SortedObject> {
         self.objects.get(&(namespace, name) as &dyn NamespacedName)
     }

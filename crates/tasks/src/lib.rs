@@ -31,6 +31,7 @@ mod failure;
 #[cfg(debug_assertions)]
 mod injection;
 mod registry;
+mod spawn;
 mod supervise;
 mod tick;
 mod urgent;
@@ -46,6 +47,7 @@ use tokio_util::task::TaskTracker;
 use failure::Cause;
 pub use failure::{Exit, Failure, Finished};
 pub use registry::{Policy, Registry, TaskStatus};
+pub use spawn::{spawn, spawn_on};
 pub use tick::until_tick;
 
 /// Starts supervised tasks. Cheap to clone.

@@ -233,7 +233,7 @@ fn switched(
         return Ok(response.map(|content| content.map_err(Into::into).boxed_unsync()));
     }
     let there = hyper::upgrade::on(&mut response);
-    tokio::spawn(async move {
+    tasks::spawn(async move {
         let there = async { there.await.map_err(std::io::Error::other) };
         let (client, there) = match tokio::try_join!(client.connection(), there) {
             Ok(both) => both,

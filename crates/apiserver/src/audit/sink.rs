@@ -150,7 +150,7 @@ impl Sink {
         let weight = u32::try_from(entry.event.len() + EVENT_OVERHEAD).unwrap_or(u32::MAX);
         let Ok(room) = self.overflow.clone().try_acquire_many_owned(weight) else { return Some(entry) };
         let queue = self.queue.clone();
-        runtime.spawn(async move {
+        tasks::spawn_on(&runtime, async move {
             let _ = queue.send(entry).await;
             drop(room);
         });

@@ -53,7 +53,7 @@ where
             batch.into_iter().partition(|entry| entry.event.is_empty());
         if let Some(text) = list(&events) {
             let response = post(text);
-            tokio::spawn(async move {
+            tasks::spawn(async move {
                 settle(events, response).await;
                 drop(place);
             });

@@ -59,7 +59,7 @@ impl Drop for DrainingBody {
         let Some(mut body) = self.0.take().filter(|body| !body.is_end_stream()) else { return };
         // There is no runtime while the process exits.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        runtime.spawn(async move {
+        tasks::spawn_on(&runtime, async move {
             let rest = async {
                 let mut left = BYTES;
                 while let Some(Ok(frame)) = body.frame().await {

@@ -140,7 +140,7 @@ pub(super) async fn connect(socket: &Path, to: &Address) -> Result<Stream, Strin
                     return Err(error);
                 }
                 let (near, far) = duplex(MAX_PACKET_BYTES);
-                tokio::spawn(carry(far, connection, packets, responses));
+                tasks::spawn(carry(far, connection, packets, responses));
                 return Ok(Box::new(near));
             }
             Some(Payload::Undial(CloseDial { random: of })) if of == random => {

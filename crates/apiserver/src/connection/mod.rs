@@ -280,9 +280,8 @@ impl Server {
         let stream = self.way.connect(at).await?;
         let stream = wire::secure(stream, tls.clone(), &self.name).await?;
         let http2 = stream.get_ref().1.alpn_protocol() == Some(H2);
-        let stream = TokioIo::new(stream);
         if http2 {
-            let opening = StreamSlot::<Body>::open(stream, |builder| {
+            let opening = StreamSlot::<Body>::open(TokioIo::new(stream), |builder| {
                 builder
                     .timer(TokioTimer::new())
                     .keep_alive_interval(PING_INTERVAL)
@@ -297,7 +296,10 @@ impl Server {
             let new = opened.map_err(|e| go_error_text(&e))?;
             return Ok(Connection::Http2(self.open().http2_to(to).insert(new)));
         }
-        let (sender, connection) = http1::handshake(stream).await.map_err(|e| go_error_text(&e))?;
+        // The type that `send_once` has, so that hyper's client is compiled once.
+        let stream: wire::Stream = Box::new(stream);
+        let (sender, connection) =
+            http1::handshake(TokioIo::new(stream)).await.map_err(|e| go_error_text(&e))?;
         Ok(Connection::Http1(Http1::spawn(sender, async move { ended(connection.await) })))
     }
 }

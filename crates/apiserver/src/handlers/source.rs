@@ -45,7 +45,7 @@ impl Source {
         }
         let (sender, batches) = mpsc::channel(AHEAD);
         let seen = Arc::new(AtomicI64::new(0));
-        let task = tokio::spawn(convert(server.clone(), resource.clone(), stream, sender, seen.clone()));
+        let task = tasks::spawn(convert(server.clone(), resource.clone(), stream, sender, seen.clone()));
         Self::Converted { batches, seen, _task: AbortOnDropHandle::new(task) }
     }
 

@@ -122,7 +122,7 @@ impl Backend {
             return Err(Status::internal("the node switched protocols without an upgrade request"));
         };
         let node_upgrade = hyper::upgrade::on(&mut response);
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             let node = async { node_upgrade.await.map_err(std::io::Error::other) };
             let (client, node) = match tokio::try_join!(client_upgrade.connection(), node) {
                 Ok(both) => both,

@@ -82,7 +82,7 @@ impl Tunnels {
         let node = registering_node(user, request.headers(), own)?.to_owned();
         let (tunnels, upgrade) = (self.clone(), Upgrade::of(request.extensions_mut()));
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             if let Some(Err(error)) = shutdown.run_until_cancelled(tunnels.hold(&node, id, upgrade)).await {
                 tracing::debug!(node, %error, "a node's tunnel broke");
             }

@@ -103,7 +103,7 @@ impl Storage {
         }
         let reader = name.dimension.reader(resource.clone());
         let (index, follower) = Index::new(self.store.clone(), scope.clone(), reader);
-        let _follower = AbortOnDropHandle::new(tokio::spawn(follower));
+        let _follower = AbortOnDropHandle::new(tasks::spawn(follower));
         registry.entries.insert(name, Entry { index: index.clone(), is_recent: true, _follower });
         index
     }

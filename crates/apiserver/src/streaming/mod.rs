@@ -43,7 +43,7 @@ fn take_over<F>(upgrade: Upgrade, stream: impl FnOnce(Connection) -> F + Send + 
 where
     F: Future<Output = ()> + Send,
 {
-    tokio::spawn(async move {
+    tasks::spawn(async move {
         match upgrade.connection().await {
             Ok(connection) => stream(connection).await,
             Err(error) => tracing::debug!(%error, "switching protocols"),

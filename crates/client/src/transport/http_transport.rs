@@ -159,7 +159,7 @@ impl HttpTransport {
         })?;
         let (mut sender, connection) =
             http1::handshake(TokioIo::new(stream)).await.map_err(TransportError::exchange)?;
-        tokio::spawn(connection.with_upgrades());
+        tasks::spawn(connection.with_upgrades());
         let sending = sender.send_request(inner.address(&request, false, None));
         let response = tokio::time::timeout(RESPONSE_TIMEOUT, sending)
             .await
@@ -347,13 +347,11 @@ impl Inner {
         let stream = self.link(self.reader()).await?;
         let tls = self.state().tls.clone();
         let Some(tls) = tls else {
-            let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-            return Ok(Connection::Http1(Sender::spawn(sender, connection)));
+            return http1_connection(Box::new(stream)).await;
         };
         let stream = tls.connect(tls::server_name(&self.access, &self.host)?, stream).await?;
         if stream.get_ref().1.alpn_protocol() != Some(b"h2") {
-            let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-            return Ok(Connection::Http1(Sender::spawn(sender, connection)));
+            return http1_connection(Box::new(stream)).await;
         }
         let opening = StreamSlot::<Full<Bytes>>::open(TokioIo::new(stream), |builder| {
             builder
@@ -432,4 +430,10 @@ impl Inner {
         self.access.impersonate(&mut parts.0.headers);
         Request::from_parts(parts.0, Full::new(parts.1))
     }
+}
+
+/// The stream is boxed, because hyper's client is compiled again for each type of stream.
+async fn http1_connection(stream: Box<dyn Wire>) -> Result<Connection, super::BoxError> {
+    let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    Ok(Connection::Http1(Sender::spawn(sender, connection)))
 }
