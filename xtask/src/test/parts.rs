@@ -218,7 +218,7 @@ pub fn long_forms() -> String {
 pub fn cluster_tests() -> String {
     let with_tools = PARTS.iter().filter(|part| !part.tools.is_empty());
     format!(
-        "binary(e2e) and not {}",
+        "binary(e2e) and not test(/^standalone::/) and not {}",
         any_of(with_tools.flat_map(|part| filters(part).0).chain([&CHART_TESTS]))
     )
 }
