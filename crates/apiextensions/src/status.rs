@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use apimachinery::field::{self, Error, ErrorList, Path, quote};
+use ordered::CollectOrdered;
 use tree::{Map, Value, json};
 
 use crate::structural::{compile, rules};
@@ -205,7 +206,7 @@ fn names(definition: &Value, taken: &UsedNames) -> (Value, Condition) {
     };
     one("plural", "PluralConflict", &taken.resources, &mut accepted);
     one("singular", "SingularConflict", &taken.resources, &mut accepted);
-    let own: BTreeSet<String> = texts(&accepted, &["shortNames"]).collect();
+    let own: BTreeSet<String> = texts(&accepted, &["shortNames"]).collect_set();
     let foreign = |name: &String| !own.contains(name) && taken.resources.contains(name);
     let conflicts: Vec<String> =
         texts(requested, &["shortNames"]).filter(foreign).map(|name| used(&name)).collect();

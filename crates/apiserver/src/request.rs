@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 use apimachinery::percent;
+use ordered::CollectOrdered;
 use tree::{Map, Value, json};
 
 /// An authenticated user.
@@ -239,7 +240,8 @@ pub fn user_info(user: &UserInfo) -> Value {
         out.insert("groups".into(), user.groups.clone().into());
     }
     if !user.extra.is_empty() {
-        let extra: BTreeMap<&str, &Vec<String>> = user.extra.iter().map(|(k, v)| (k.as_str(), v)).collect();
+        let extra: BTreeMap<&str, &Vec<String>> =
+            user.extra.iter().map(|(k, v)| (k.as_str(), v)).collect_map();
         out.insert("extra".into(), json!(extra));
     }
     Value::Object(out)

@@ -3,6 +3,7 @@
 
 use apimachinery::{gvk, schema::Resource, version::Release};
 use go_compat::parse_bool;
+use ordered::StableSort;
 
 use api::feature_gates::Gates;
 
@@ -133,7 +134,7 @@ impl ServedResources {
             }
         }
         // A key for a single resource takes precedence.
-        exact.sort_by_key(|rule| matches!(rule.of, RuleScope::Resource(..)));
+        exact.stable_sort_by_key(|rule| matches!(rule.of, RuleScope::Resource(..)));
         rules.extend(exact);
         let mut served = Self { release: gates.release(), except: Vec::new() };
         for resource in api::resources() {

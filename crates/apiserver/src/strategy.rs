@@ -4,6 +4,7 @@ use std::{borrow::Cow, collections::BTreeMap};
 
 use apimachinery::{fields::Selector, schema::Resource, status::Status};
 use kinds::strategy::{GarbageCollection, Strategy, WriteContext};
+use ordered::CollectOrdered;
 use tree::{Text, Value, json};
 
 use crate::{conversion, crd, meta};
@@ -186,7 +187,7 @@ pub fn selectable_fields(resource: &Resource, object: &Value) -> BTreeMap<String
             });
             ((*field).to_owned(), text.unwrap_or_else(|| (*absent).to_owned()))
         })
-        .collect();
+        .collect_map();
     for (field, path) in crd::of(resource).iter().flat_map(|custom| &custom.compiled().selectable) {
         let text = match path.find(object).first() {
             None | Some(Value::Null) => String::new(),

@@ -3,6 +3,7 @@
 
 use apimachinery::version::GIT_VERSION;
 use http::{HeaderMap, Response, header};
+use ordered::StableSort;
 use tree::{Map, Value, json};
 
 use crate::body::Body;
@@ -120,7 +121,7 @@ fn status(server: &ApiServer, object: &mut Value) -> String {
     let (binary, emulated) = (GIT_VERSION.trim_start_matches('v'), server.gates.release().to_string());
     let mut others = vec!["/healthz", "/livez", "/metrics", "/readyz", "/version"];
     others.extend(paths(server));
-    others.sort_unstable();
+    others.stable_sort();
     let (hours, minutes, seconds, listed) = (up / 3600, up / 60 % 60, up % 60, others.join(" "));
     let lines = format!(
         "\nStarted: {started}\nUp: {hours} hr {minutes:02} min {seconds:02} sec\nBinary version: {binary}\n\

@@ -4,6 +4,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use anyhow::{Context, Result, bail, ensure};
+use ordered::CollectOrdered;
 
 use crate::OpenVolume;
 use crate::stream::client::DraftChanges;
@@ -80,7 +81,7 @@ fn plan<'a>(copy: &'a [Entry], source: &'a [Entry]) -> Plan<'a> {
     let parents = HashSet::<_>::from_iter(touched.map(|path| split(path).0));
     let parents =
         parents.iter().filter_map(|path| source.binary_search_by(|it| compare_paths(&it.path, path)).ok());
-    plan.directories = parents.chain(changed).filter(|index| source[*index].is_dir()).collect();
+    plan.directories = parents.chain(changed).filter(|index| source[*index].is_dir()).collect_set();
     plan
 }
 

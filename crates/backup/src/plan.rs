@@ -10,6 +10,7 @@ use api::storage::v1::StorageClass;
 use kinds::volume_binding::{
     BIND_COMPLETED, PROVISIONED_BY, annotation, claim_name, reachable_from, volume_class,
 };
+use ordered::{CollectOrdered, StableSort};
 use serde::{Deserialize, Serialize};
 
 use crate::manifest::{Volume, is_plain};
@@ -100,9 +101,9 @@ impl Objects {
         let reachable =
             self.nodes.iter().filter(|node| reachable_from(object, node.metadata.labels.as_ref()));
         let users = self.pods.iter().filter(|pod| claims_of(pod).any(|used| Some(&used) == claim));
-        only(reachable.filter_map(|node| node.metadata.name.as_deref()).collect())
+        only(reachable.filter_map(|node| node.metadata.name.as_deref()).collect_set())
             .or_else(|| named_node(object).cloned())
-            .or_else(|| only(users.filter_map(node_of_pod).collect()))
+            .or_else(|| only(users.filter_map(node_of_pod).collect_set()))
     }
 
     /// `None` for a volume that is not on a node's own disks.
@@ -136,7 +137,7 @@ impl Objects {
     /// Accounts for every PersistentVolume.
     pub fn coverage(&self) -> Coverage {
         let excluded = self.claims.iter().filter(|claim| is_excluded(&claim.metadata));
-        let excluded = BTreeSet::from_iter(excluded.map(|claim| full_name(&claim.metadata)));
+        let excluded = ordered::btree_set(excluded.map(|claim| full_name(&claim.metadata)));
         let mut coverage = Coverage::default();
         for object in &self.volumes {
             let (named, phase) =
@@ -174,7 +175,7 @@ impl Objects {
                     .push(format!("{name} is missing: it is being moved, or has lost its volume"));
             }
         }
-        coverage.volumes.sort_by(|a, b| a.name.cmp(&b.name));
+        coverage.volumes.stable_sort_by(|a, b| a.name.cmp(&b.name));
         coverage
     }
 }
@@ -196,19 +197,19 @@ pub fn groups(volumes: &[Volume], pods: &[Pod]) -> Vec<Group> {
     claims.for_each(|(claim, index)| by_claim.entry(claim).or_default().push(index));
     let mut groups: Vec<Group> = Vec::new();
     for (index, pod) in pods.iter().enumerate() {
-        let used = BTreeSet::from_iter(claims_of(pod).filter_map(|it| by_claim.get(&it)).flatten().copied());
+        let used = ordered::btree_set(claims_of(pod).filter_map(|it| by_claim.get(&it)).flatten().copied());
         if used.is_empty() {
             continue;
         }
-        let mut joined = Group { volumes: used.clone(), pods: [index].into() };
+        let mut joined = Group { volumes: used.clone(), pods: ordered::btree_set([index]) };
         for other in groups.extract_if(.., |group| !group.volumes.is_disjoint(&used)) {
             joined.volumes.extend(other.volumes);
             joined.pods.extend(other.pods);
         }
         groups.push(joined);
     }
-    let used = BTreeSet::from_iter(groups.iter().flat_map(|group| &group.volumes).copied());
-    let idle = BTreeSet::from_iter((0..volumes.len()).filter(|index| !used.contains(index)));
+    let used = ordered::btree_set(groups.iter().flat_map(|group| &group.volumes).copied());
+    let idle = ordered::btree_set((0..volumes.len()).filter(|index| !used.contains(index)));
     groups.extend((!idle.is_empty()).then(|| Group { volumes: idle, ..Group::default() }));
     groups
 }

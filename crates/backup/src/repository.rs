@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
+use ordered::StableSort;
 use rustic_core::jiff::Timestamp;
 use rustic_core::repofile::{Chunker, IndexFile, KeyFile, MasterKey, SnapshotFile, SnapshotId};
 use rustic_core::{
@@ -250,7 +251,7 @@ impl Repository {
                 Err(error) => damaged.push(format!("{}: {}", path(FileType::Snapshot, &id), one_line(error))),
             }
         }
-        backups.sort_by_key(|backup| backup.time);
+        backups.stable_sort_by_key(|backup| backup.time);
         Ok(Listing { backups, damaged })
     }
 

@@ -3,6 +3,7 @@
 //! A pack's ID is the hash of its content. It also gives the pack its moment in a cycle, at which it is due.
 
 use anyhow::{Context, Result, ensure};
+use ordered::StableSort;
 use rustic_core::{FileType, Id};
 
 use crate::Repository;
@@ -24,7 +25,7 @@ impl Repository {
         let mut packs =
             Vec::from_iter(self.indexed_packs()?.into_iter().map(|(id, _)| (wait(&id, since), id)));
         packs.retain(|(wait, _)| *wait < until - since);
-        packs.sort_unstable();
+        packs.stable_sort();
         for (_, id) in &packs {
             let path = path(FileType::Pack, id);
             let content = self.backend.storage.read(&path, None)?;

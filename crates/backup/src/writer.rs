@@ -12,6 +12,7 @@ use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use anyhow::{Context, Result, ensure};
+use ordered::StableSort;
 use rustic_core::jiff::Zoned;
 use rustic_core::repofile::{SnapshotFile, SnapshotSummary};
 use rustic_core::{BackupOptions, FileType, ReadSource, ReadSourceEntry, RusticResult, TreeId};
@@ -131,7 +132,7 @@ impl Writer<'_> {
     /// Stores the files of the volumes' last scans. Returns for each volume the first files that could not be read.
     pub fn store(&mut self, volumes: &[&OpenVolume]) -> Result<Vec<Vec<String>>> {
         let mut order = Vec::from_iter(0..volumes.len());
-        order.sort_by_key(|index| &volumes[*index].path_in_backup);
+        order.stable_sort_by_key(|index| &volumes[*index].path_in_backup);
         let files_of =
             |volume: usize| self.unstored(volumes[volume]).into_iter().map(move |file| (volume, file));
         let is_small = |(volume, file): &FileIndex| volumes[*volume].list[*file].size <= SMALL_FILE_BYTES;
@@ -170,7 +171,7 @@ impl Writer<'_> {
             is_partial |= list.extract_if(.., |entry| self.lacks(&path_in_backup, entry)).count() > 0;
             lists.push((path_in_backup, list));
         }
-        lists.sort_by(|a, b| a.0.cmp(&b.0));
+        lists.stable_sort_by(|a, b| a.0.cmp(&b.0));
         let files = lists.iter().flat_map(|(_, list)| list).filter(|entry| !entry.is_dir()).count();
         let items = lists.into_iter().zip(1..).flat_map(|((root, list), number)| {
             // An empty file needs no parent.

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ordered::StableSort;
 use tree::Value as Json;
 
 use crate::escaping::{escape, is_reserved};
@@ -377,7 +378,7 @@ fn read_object(schema: &impl Schema, root: bool) -> Option<DeclType> {
         return Some(DeclType::map(value, schema.max_properties()));
     }
     let mut required = schema.required();
-    required.sort_unstable();
+    required.stable_sort();
     let mut properties = BTreeMap::new();
     let mut min_size = 2;
     for (name, schema) in schema.properties() {

@@ -518,7 +518,7 @@ impl<'a> Run<'a, '_> {
             },
         };
         let added = match &values[..] {
-            [key, value] => Entries::from([(key.key(), (key.clone(), value.clone()))]),
+            [key, value] => ordered::btree_map([(key.key(), (key.clone(), value.clone()))]),
             [Value::Map(map)] => {
                 let mut added = Entries::new();
                 for key in map.keys() {

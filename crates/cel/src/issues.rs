@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use ordered::StableSort;
+
 /// Further errors are only counted.
 const LIMIT: usize = 100;
 /// Lines longer than this (bytes) are not printed.
@@ -103,7 +105,7 @@ impl Issues {
 impl fmt::Display for Issues {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut sorted: Vec<&Issue> = self.found.iter().collect();
-        sorted.sort_by_key(|issue| issue.location);
+        sorted.stable_sort_by_key(|issue| issue.location);
         for (index, issue) in sorted.into_iter().enumerate() {
             if index > 0 {
                 out.write_str("\n")?;

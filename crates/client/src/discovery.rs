@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use http::{Request, header};
 use http_body_util::BodyExt;
+use ordered::CollectOrdered;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tree::Value;
@@ -133,7 +134,7 @@ impl Client {
 /// The kinds of one group need not share a version, so each kind gets a preferred version of its own.
 fn prefer_the_rest(resources: &mut [ApiResource]) {
     let name = |resource: &ApiResource| (resource.gvr.group.clone(), resource.gvr.resource.clone());
-    let mut settled: BTreeSet<_> = resources.iter().filter(|r| r.preferred).map(name).collect();
+    let mut settled: BTreeSet<_> = resources.iter().filter(|r| r.preferred).map(name).collect_set();
     for resource in resources {
         resource.preferred |= settled.insert(name(resource));
     }

@@ -9,6 +9,7 @@ use apimachinery::codec::yaml;
 use apimachinery::percent;
 use base64::Engine;
 use http::{HeaderMap, HeaderName, HeaderValue};
+use ordered::CollectOrdered;
 use serde::Deserialize;
 
 use crate::TransportError;
@@ -161,7 +162,7 @@ impl Access {
         let config = Kubeconfig::parse(text)?;
         let users = config.users.iter().map(|user| Ok((user.name.clone(), user.user.access(directory)?)));
         let current = config.contexts.iter().find(|context| context.name == config.current_context);
-        Ok((users.collect::<Result<_, _>>()?, current.map(|current| current.context.user.clone())))
+        Ok((users.try_collect_map()?, current.map(|current| current.context.user.clone())))
     }
 
     /// The in-cluster configuration of a pod, from the directory where the service account is mounted

@@ -4,7 +4,7 @@
 //! Both use the labels for which a selector requires one exact value. An index only narrows the search; the
 //! selector decides.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use apimachinery::labels::Selector;
@@ -59,7 +59,7 @@ impl<K: Object> BySelector<K> {
                 return Vec::new();
             }
             let (mut path, mut values) = (object.namespace().to_owned(), Vec::new());
-            for (depth, label) in BTreeSet::from_iter(fixed(&selector)).into_iter().enumerate() {
+            for (depth, label) in ordered::btree_set(fixed(&selector)).into_iter().enumerate() {
                 values.extend((depth > 0).then(|| branch_mark(&path)));
                 path = longer_path(&path, label);
             }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
+use ordered::CollectOrdered;
 use prost::Message as _;
 use tokio::net::UnixStream;
 use tokio::time::Instant;
@@ -586,7 +587,7 @@ impl Client {
         let bytes = |count: i64| u64::try_from(count).unwrap_or(0);
         let download =
             |it: content_v1::Status| (it.r#ref, Download { done: bytes(it.offset), total: bytes(it.total) });
-        Ok(response.statuses.into_iter().map(download).collect())
+        Ok(response.statuses.into_iter().map(download).collect_map())
     }
 
     /// Removes an image. Idempotent.

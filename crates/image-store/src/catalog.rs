@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ordered::CollectOrdered;
+
 use crate::{Digest, Image, Reference};
 
 #[derive(Default)]
@@ -48,7 +50,7 @@ impl Catalog {
 
     pub fn names_of(&self, id: Digest) -> BTreeMap<String, u64> {
         let own = self.names.iter().filter(|(_, (owner, _))| *owner == id);
-        own.map(|(name, (_, serial))| (name.clone(), *serial)).collect()
+        own.map(|(name, (_, serial))| (name.clone(), *serial)).collect_map()
     }
 
     pub fn next_serial(&self) -> u64 {

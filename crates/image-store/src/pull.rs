@@ -12,6 +12,7 @@ use bytes::Bytes;
 use cri::v1::AuthConfig;
 use futures::{StreamExt as _, TryStreamExt as _};
 use linux::run_blocking;
+use ordered::StableSort;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::layer::LayerDigests;
@@ -91,7 +92,7 @@ impl Store {
         let lease = self.lease(&file.diff_ids, release);
         // The largest take longest, so they start first.
         let mut layers: Vec<_> = manifest.layers.iter().zip(&file.diff_ids).collect();
-        layers.sort_by_key(|(blob, _)| std::cmp::Reverse(blob.size));
+        layers.stable_sort_by_key(|(blob, _)| std::cmp::Reverse(blob.size));
         let pulls: Vec<_> = layers
             .into_iter()
             .map(|(blob, diff_id)| self.pull_layer(repository, &lease, file.id, blob, *diff_id))

@@ -25,7 +25,7 @@ impl ImageService {
     async fn info(&self, image: &Image) -> crate::Result<BTreeMap<String, String>> {
         let id = image.id.parse()?;
         let record = self.store.blocking(move |store| store.read_image_record(id)).await?;
-        Ok([("info".to_owned(), format!("{{\"imageSpec\":{}}}", record.config))].into())
+        Ok(ordered::btree_map([("info".to_owned(), format!("{{\"imageSpec\":{}}}", record.config))]))
     }
 }
 

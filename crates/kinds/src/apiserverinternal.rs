@@ -133,7 +133,7 @@ fn server(server: &Value, path: &Path<'_>, errors: &mut ErrorList) {
         let why = format!("decodableVersions must include encodingVersion {encoding}");
         errors.push(Error::invalid(&list, decodable.clone(), why));
     }
-    let (list, known) = (path.child("servedVersions"), BTreeSet::from_iter(&decodable));
+    let (list, known) = (path.child("servedVersions"), ordered::btree_set(&decodable));
     for (index, one) in texts(server, "servedVersions").enumerate() {
         version(one, &list.index(index), errors);
         if !known.contains(&one) && !errors.is_full() {

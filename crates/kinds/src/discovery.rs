@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::ip;
 use apimachinery::names;
+use ordered::CollectOrdered;
 use tree::Value;
 
 use crate::check::{items, label, messages, present, qualified, subdomain, text};
@@ -53,7 +54,7 @@ fn drop_topology(slice: &mut Value, old: Option<&Value>) {
         return;
     }
     let known: BTreeSet<String> =
-        old.map(|old| items(old, "endpoints")).unwrap_or_default().iter().filter_map(hostname).collect();
+        old.map(|old| items(old, "endpoints")).unwrap_or_default().iter().filter_map(hostname).collect_set();
     for endpoint in slice.get_mut("endpoints").and_then(Value::as_array_mut).into_iter().flatten() {
         if present(endpoint, "nodeName").is_none()
             && let Some(name) = hostname(endpoint)

@@ -8,6 +8,7 @@ use api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim, Vo
 use api::meta::v1::ObjectMeta;
 use apimachinery::labels::Selector;
 use apimachinery::quantity::Quantity;
+use ordered::CollectOrdered;
 
 use crate::pod::AnyPod;
 use crate::pod::scheduling::{Labels, selector_matches};
@@ -105,7 +106,7 @@ pub fn offers_access(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -
 }
 
 fn access_modes(volume: &PersistentVolume) -> BTreeSet<&String> {
-    volume.spec.iter().flat_map(|spec| spec.access_modes.iter().flatten()).collect()
+    volume.spec.iter().flat_map(|spec| spec.access_modes.iter().flatten()).collect_set()
 }
 
 /// Whether the volume is reserved for the claim, by its name at least.

@@ -2,6 +2,7 @@
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names;
+use ordered::StableSort;
 use tree::Value;
 
 use crate::check::{int, present, text};
@@ -95,7 +96,7 @@ pub fn service(service: &Value, field_names: [&str; 2], path: &Path<'_>, errors:
     let pairs = [("name", for_name), ("namespace", for_namespace)];
     let mut missed: Vec<&str> =
         pairs.iter().filter(|(field, _)| missing(field)).map(|(_, field_names)| *field_names).collect();
-    missed.sort_unstable();
+    missed.stable_sort();
     for field in missed {
         errors.push(Error::required(&path.child(field), ""));
     }

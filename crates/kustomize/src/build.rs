@@ -54,7 +54,7 @@ fn build_root(loader: &Loader, options: &Options) -> Result<Vec<Value>> {
     if options.adds_managed_by_label || build_metadata.iter().any(|option| option == "managedByLabel") {
         let label = [("app.kubernetes.io/managed-by".into(), format!("kustomize-{VERSION}").into())];
         let specs = vec![FieldSpec::new(Gvk::default(), "metadata/labels", true)];
-        Transformer::Entries(label.into(), specs).apply(&mut resources, level.environment())?;
+        Transformer::Entries(ordered::btree_map(label), specs).apply(&mut resources, level.environment())?;
     }
     let output = |resource: Resource| {
         let id = resource.id.clone();

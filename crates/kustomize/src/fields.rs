@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ordered::CollectOrdered;
 use tree::{Text, Value};
 
 use crate::{Context as _, Result};
@@ -103,7 +104,7 @@ impl<'a> Fields<'a> {
         let map = value.as_object().ok_or_else(|| error!("{name}: expected a map"))?;
         map.iter()
             .map(|(key, value)| Ok((key.clone(), self.text_of(value).within(|| format!("{name}: {key}"))?)))
-            .collect()
+            .try_collect_map()
     }
 
     pub fn object<T>(

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use apimachinery::codec::json;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use ordered::CollectOrdered;
 use sha2::{Digest as _, Sha256};
 use tree::{Text, Value};
 
@@ -36,8 +37,8 @@ impl GeneratorOptions {
 
     fn over(self, global: &GeneratorOptions) -> GeneratorOptions {
         GeneratorOptions {
-            labels: global.labels.clone().into_iter().chain(self.labels).collect(),
-            annotations: global.annotations.clone().into_iter().chain(self.annotations).collect(),
+            labels: global.labels.clone().into_iter().chain(self.labels).collect_map(),
+            annotations: global.annotations.clone().into_iter().chain(self.annotations).collect_map(),
             disables_hash: self.disables_hash || global.disables_hash,
             is_immutable: self.is_immutable || global.is_immutable,
         }
@@ -157,7 +158,7 @@ impl Generator {
             }
         };
         for field in ["labels", "annotations"] {
-            let strings = old.strings(field).into_iter().chain(new.strings(field)).collect();
+            let strings = old.strings(field).into_iter().chain(new.strings(field)).collect_map();
             new.metadata_mut()?.set_strings(field, strings);
         }
         new.set_name(&old.id.name)?;
@@ -168,7 +169,7 @@ impl Generator {
                     .into_iter()
                     .filter_map(|object| object.get(field))
                     .flat_map(Node::entries);
-                let strings = entries.map(|(key, value)| (key.clone(), value.text().into())).collect();
+                let strings = entries.map(|(key, value)| (key.clone(), value.text().into())).collect_map();
                 new.node.map_mut()?.set_strings(field, strings);
             }
         } else {

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use apimachinery::codec::yaml;
+use ordered::StableSort;
 use tree::{Text, Value};
 
 use crate::Result;
@@ -394,7 +395,7 @@ impl<K: Into<Text>> FromIterator<(K, Node)> for Node {
     fn from_iter<I: IntoIterator<Item = (K, Node)>>(entries: I) -> Node {
         let mut entries: Vec<(Text, Node)> =
             entries.into_iter().map(|(key, value)| (key.into(), value)).collect();
-        entries.sort_by(|one, other| one.0.cmp(&other.0));
+        entries.stable_sort_by(|one, other| one.0.cmp(&other.0));
         Node::Map(Map(entries))
     }
 }

@@ -1,5 +1,6 @@
 //! The order of the output: `sortOptions`.
 
+use ordered::StableSort;
 use tree::Text;
 
 use crate::Result;
@@ -72,7 +73,7 @@ impl Order {
 
     pub fn sort(&self, resources: &mut [Resource]) {
         if let Order::Legacy { .. } = self {
-            resources.sort_by_cached_key(|resource| {
+            resources.stable_sort_by_cached_key(|resource| {
                 let (gvk, name) = (&resource.id.gvk, or(&resource.id.name, "~N"));
                 let (rank, mut kind) = self.key(gvk);
                 // Real Namespaces come before custom resources of that name.

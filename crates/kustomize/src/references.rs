@@ -36,7 +36,7 @@ pub fn update(resources: &mut [Resource], references: &[(Gvk, Vec<FieldSpec>)]) 
         resources.iter_mut().map(|resource| std::mem::take(&mut resource.node)).collect();
     let mut index = Index { by_previous_name: HashMap::new(), moves: HashMap::new() };
     for (resource, namespace) in resources.iter().zip(&namespaces) {
-        for name in BTreeSet::from_iter(resource.previous.iter().map(|id| id.name.as_str())) {
+        for name in ordered::btree_set(resource.previous.iter().map(|id| id.name.as_str())) {
             index.by_previous_name.entry(name).or_default().push(Candidate { resource, namespace });
         }
         index

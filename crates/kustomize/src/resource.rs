@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::fmt;
 
+use ordered::CollectOrdered;
 use tree::{Text, Value};
 
 use crate::fields::{Fields, Strings};
@@ -179,7 +180,7 @@ impl Resource {
 
     /// `labels` or `annotations`, as they were written.
     pub fn strings(&self, field: &str) -> Strings {
-        self.node.at(&["metadata", field]).into_iter().flat_map(Node::strings).collect()
+        self.node.at(&["metadata", field]).into_iter().flat_map(Node::strings).collect_map()
     }
 
     /// Turns all `labels` or `annotations` into strings, and removes the field if there are none.

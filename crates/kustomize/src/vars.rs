@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ordered::CollectOrdered;
 use tree::Text;
 
 use crate::field_spec::FieldSpec;
@@ -99,7 +100,7 @@ pub fn expand_all(
             var.value(resources).within(|| format!("var {name}"))?.map(|value| (name.as_str(), value)),
         );
     }
-    let mut unused: BTreeSet<&str> = vars.keys().map(Text::as_str).collect();
+    let mut unused: BTreeSet<&str> = vars.keys().map(Text::as_str).collect_set();
     let mut lookup = |name: &str| {
         let Some(value) = values.get(name) else { return Ok(None) };
         unused.remove(name);

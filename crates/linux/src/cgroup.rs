@@ -17,6 +17,7 @@ use crate::mount::{self, Mount};
 use crate::{Error, Result};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, statfs};
+use ordered::CollectOrdered;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
@@ -114,7 +115,7 @@ impl Cgroups {
     pub fn discover() -> Result<Self> {
         // In that case, v1 mounts elsewhere, such as the `net_cls` of some VPN clients, are ignored.
         if statfs(MOUNT_POINT).is_ok_and(|found| found.filesystem_type() == CGROUP2_SUPER_MAGIC) {
-            let roots = BTreeMap::from([(UNIFIED.to_owned(), PathBuf::from(MOUNT_POINT))]);
+            let roots = ordered::btree_map([(UNIFIED.to_owned(), PathBuf::from(MOUNT_POINT))]);
             return Ok(Cgroups { version: Version::V2, roots });
         }
         let mut mounts = mount::list_mounts()?;
@@ -179,7 +180,7 @@ impl Cgroups {
 
     /// All distinct directories of `group`.
     fn directories(&self, group: &str) -> BTreeSet<PathBuf> {
-        self.roots.values().map(|root| below(root, group)).collect()
+        self.roots.values().map(|root| below(root, group)).collect_set()
     }
 
     /// Computes the steps that create `group` with `resources`. Pure. A limit whose hierarchy is not mounted

@@ -2,6 +2,7 @@
 
 use crate::{Error, Result};
 use nix::mount::{MntFlags, MsFlags};
+use ordered::CollectOrdered;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
@@ -311,7 +312,7 @@ pub fn unmount_all(targets: &[PathBuf]) -> Result<()> {
         Err(e) if e.errno() == Some(nix::libc::EINVAL) || e.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
     };
-    let above: BTreeSet<&Path> = targets.iter().flat_map(|target| target.ancestors().skip(1)).collect();
+    let above: BTreeSet<&Path> = targets.iter().flat_map(|target| target.ancestors().skip(1)).collect_set();
     for parent in targets.iter().filter(|target| above.contains(target.as_path())) {
         unless_gone(set_propagation(parent, Propagation::Private, true))?;
     }

@@ -19,6 +19,7 @@ pub use watch::RouteWatch;
 use crate::netns::Namespace;
 use crate::{Error, Result};
 use futures::{Stream, TryStreamExt};
+use ordered::StableSort;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::AddressAttribute;
 use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo};
@@ -95,7 +96,7 @@ impl Netlink {
             .await
             .map_err(|e| explain("listing network interfaces", e))?;
         let mut links: Vec<Link> = messages.iter().map(link_of).collect();
-        links.sort_by_key(|l| l.index);
+        links.stable_sort_by_key(|l| l.index);
         Ok(links)
     }
 
@@ -217,7 +218,7 @@ impl Netlink {
                 })
             })
             .collect();
-        found.sort();
+        found.stable_sort();
         Ok(found)
     }
 
@@ -266,7 +267,7 @@ impl Netlink {
                 .map_err(|e| explain("listing routes", e))?;
             routes.extend(messages.iter().filter_map(route_of));
         }
-        routes.sort();
+        routes.stable_sort();
         Ok(routes)
     }
 
@@ -336,7 +337,7 @@ impl Netlink {
                 Some(Neighbour { index: m.header.ifindex, address, mac })
             })
             .collect();
-        found.sort_by_key(|n| (n.index, n.address));
+        found.stable_sort_by_key(|n| (n.index, n.address));
         Ok(found)
     }
 

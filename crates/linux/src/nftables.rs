@@ -19,6 +19,7 @@ use crate::{Error, Result};
 use nix::sys::socket::{
     AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, recv, sendto, socket,
 };
+use ordered::CollectOrdered;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::io;
@@ -80,7 +81,7 @@ pub async fn list_tables() -> Result<BTreeSet<(String, String)>> {
         .iter()
         .filter_map(|o| o.get("table"))
         .filter_map(|t| Some((string(t, "family")?, string(t, "name")?)))
-        .collect())
+        .collect_set())
 }
 
 /// A table's contents; `None` when it does not exist.

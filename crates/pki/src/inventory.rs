@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
+use ordered::StableSort;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::encoding::certificate_as_pem;
@@ -34,7 +35,7 @@ pub fn files(directory: &Path) -> Result<Vec<CertificateFile>> {
         let name = SUFFIXES.iter().find_map(|suffix| name.strip_suffix(suffix))?.to_owned();
         Some(CertificateFile { name, path: entry.path() })
     }));
-    files.sort_by(|a, b| a.name.cmp(&b.name));
+    files.stable_sort_by(|a, b| a.name.cmp(&b.name));
     Ok(files)
 }
 

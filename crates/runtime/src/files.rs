@@ -7,6 +7,7 @@ use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use linux::file::Draft;
+use ordered::StableSort;
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 
 use crate::error::{Context as _, Error, Result};
@@ -47,7 +48,7 @@ pub fn list(dir: &Path) -> Result<Vec<PathBuf>> {
     let entries = optional(fs::read_dir(dir)).at("listing", dir)?.into_iter().flatten();
     let mut paths =
         entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>().at("listing", dir)?;
-    paths.sort();
+    paths.stable_sort();
     Ok(paths)
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cri::v1::{self, runtime_service_server::RuntimeService};
+use ordered::CollectOrdered;
 use serde_json::json;
 use tokio::sync::broadcast::error::RecvError;
 use tonic::codegen::BoxStream;
@@ -39,7 +40,7 @@ fn has_labels(labels: &Labels, selector: &Labels) -> bool {
 
 /// The verbose part of a status, which `crictl inspect` shows.
 fn info(verbose: bool, content: impl FnOnce() -> serde_json::Value) -> BTreeMap<String, String> {
-    verbose.then(|| ("info".to_owned(), content().to_string())).into_iter().collect()
+    verbose.then(|| ("info".to_owned(), content().to_string())).into_iter().collect_map()
 }
 
 fn seconds(count: i64) -> Duration {
@@ -126,7 +127,7 @@ impl RuntimeService for Service {
                 .verbose
                 .then(|| ("config".to_owned(), config.to_string()))
                 .into_iter()
-                .collect(),
+                .collect_map(),
             runtime_handlers,
             features: Some(v1::RuntimeFeatures {
                 supplemental_groups_policy: true,
@@ -184,7 +185,7 @@ impl RuntimeService for Service {
         request: Request<v1::PodSandboxStatusRequest>,
     ) -> Reply<v1::PodSandboxStatusResponse> {
         let sandbox = self.0.sandboxes.get(&request.get_ref().pod_sandbox_id)?;
-        let namespaces = || BTreeMap::from_iter(sandbox.namespaces.paths());
+        let namespaces = || ordered::btree_map(sandbox.namespaces.paths());
         reply(v1::PodSandboxStatusResponse {
             timestamp: crate::now(),
             status: Some(sandbox.status()),

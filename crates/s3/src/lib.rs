@@ -18,6 +18,7 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use client::{Access, HttpTransport};
 use http::StatusCode;
+use ordered::StableSort;
 use request::MAX_XML_BYTES;
 use response::ErrorResponse;
 use rusty_s3::{Bucket, Credentials, S3Action as _};
@@ -97,7 +98,7 @@ impl S3Client {
             ensure!(positions.insert(position.clone()), "the server repeats a page of the listing");
             action.query_mut().insert(parameter, position);
         }
-        objects.sort_by(|a, b| a.name.cmp(&b.name));
+        objects.stable_sort_by(|a, b| a.name.cmp(&b.name));
         Ok(objects)
     }
 

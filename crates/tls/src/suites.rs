@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use ordered::StableSort;
 use rustls::crypto::ring::ALL_CIPHER_SUITES;
 use rustls::{CipherSuite, ServerConfig, SupportedCipherSuite, server::Acceptor};
 use tokio::io::{self, AsyncRead, AsyncWrite};
@@ -48,7 +49,8 @@ pub(crate) fn preferred() -> Vec<SupportedCipherSuite> {
 
 fn ordered(has_aes: bool) -> Vec<SupportedCipherSuite> {
     let mut suites = ALL_CIPHER_SUITES.to_vec();
-    suites.sort_by_key(|it| (it.tls13().is_none(), uses(it, "_AES_") != has_aes, uses(it, "_AES_256_")));
+    suites
+        .stable_sort_by_key(|it| (it.tls13().is_none(), uses(it, "_AES_") != has_aes, uses(it, "_AES_256_")));
     suites
 }
 

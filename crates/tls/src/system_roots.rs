@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
+use ordered::StableSort;
 use rustls::pki_types::CertificateDer;
 use rustls_native_certs::load_certs_from_paths;
 
@@ -35,7 +36,7 @@ fn read(variable: impl Fn(&str) -> Option<OsString>) -> Vec<CertificateDer<'stat
     for directory in std::env::split_paths(&given("SSL_CERT_DIR").unwrap_or_else(|| DIRECTORIES.into())) {
         found.extend(load_certs_from_paths(None, Some(&directory)).certs);
     }
-    found.sort_unstable_by(|a, b| a.as_ref().cmp(b.as_ref()));
+    found.stable_sort_by(|a, b| a.as_ref().cmp(b.as_ref()));
     found.dedup();
     found
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashSet};
 
 use apimachinery::field::{Error, ErrorList, Path};
+use ordered::CollectOrdered;
 use tree::{Map, Value};
 
 use super::{Strictness, flag, given, is_set, list, text};
@@ -137,7 +138,7 @@ pub(super) fn keyed_map(fields: &Map, path: &Path<'_>, errors: &mut ErrorList) {
     if list_type == "set" {
         return;
     }
-    let required: BTreeSet<&str> = list(items, "required").iter().filter_map(Value::as_str).collect();
+    let required: BTreeSet<&str> = list(items, "required").iter().filter_map(Value::as_str).collect_set();
     let properties = of_items.child("properties");
     for key in list(fields, "x-kubernetes-list-map-keys").iter().filter_map(Value::as_str) {
         let Some(property) = items.get("properties").and_then(|all| all.get(key)?.as_object()) else {

@@ -15,6 +15,7 @@
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use ordered::StableSort;
 use tree::Value;
 
 use apimachinery::schema::ListType;
@@ -148,7 +149,7 @@ impl<'a> IntoIterator for &'a Properties {
 impl FromIterator<(Arc<str>, Arc<Structural>)> for Properties {
     fn from_iter<T: IntoIterator<Item = (Arc<str>, Arc<Structural>)>>(all: T) -> Properties {
         let mut all: Box<[_]> = all.into_iter().collect();
-        all.sort_by(|(one, _), (other, _)| one.cmp(other));
+        all.stable_sort_by(|(one, _), (other, _)| one.cmp(other));
         Properties(all)
     }
 }

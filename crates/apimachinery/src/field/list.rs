@@ -2,6 +2,7 @@
 
 use std::ops::Deref;
 
+use ordered::StableSort;
 use tree::Value;
 
 use super::{Error, ErrorBudget, ErrorType, Path};
@@ -64,7 +65,7 @@ impl ErrorList {
     /// Sorts by message. The error about omitted errors stays last.
     pub fn sort(&mut self) {
         let faults = self.reported.len() - usize::from(self.is_full());
-        self.reported[..faults].sort_by_cached_key(Error::to_string);
+        self.reported[..faults].stable_sort_by_cached_key(Error::to_string);
     }
 
     /// Whether an error has been omitted. A check whose errors are expensive to format, or arise per pair of

@@ -10,6 +10,8 @@
 use std::collections::HashMap;
 use std::ops::Index;
 
+use ordered::StableSort;
+
 mod resource;
 mod wire;
 
@@ -279,7 +281,7 @@ pub(crate) struct Order {
 impl Order {
     fn of(fields: &[Field]) -> Order {
         let mut places: Vec<u16> = (0..=u16::MAX).take(fields.len()).collect();
-        places.sort_by_key(|at| &fields[*at as usize].name);
+        places.stable_sort_by_key(|at| &fields[*at as usize].name);
         let mut ranks = vec![0; fields.len()];
         places.iter().zip(0..).for_each(|(at, rank)| ranks[*at as usize] = rank);
         let there = |field: &Field| match field.omit {
@@ -320,7 +322,8 @@ impl Type {
         let wire = WirePlan::build(members, &mut fields);
         let keys = fields.iter().map(|field| sort_key(&field.name));
         let mut by_name: Vec<(u32, u16)> = keys.zip(0..=u16::MAX).collect();
-        by_name.sort_by(|a, b| (a.0, &fields[a.1 as usize].name).cmp(&(b.0, &fields[b.1 as usize].name)));
+        by_name
+            .stable_sort_by(|a, b| (a.0, &fields[a.1 as usize].name).cmp(&(b.0, &fields[b.1 as usize].name)));
         let order = Order::of(&fields);
         Type {
             name: name.into(),

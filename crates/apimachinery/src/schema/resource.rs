@@ -5,6 +5,8 @@ use std::any::Any;
 use std::ops::Deref;
 use std::sync::Arc;
 
+use ordered::StableSort;
+
 use super::{Name, TypeId, sort_key};
 use crate::gvk::{self, GroupVersionKind};
 use crate::version::Release;
@@ -142,8 +144,8 @@ impl Resources {
     pub fn new(all: Vec<Resource>) -> Resources {
         let mut by_name: Vec<_> = all.iter().map(|one| sort_key(&one.plural)).zip(0..).collect();
         let mut by_kind: Vec<usize> = (0..all.len()).collect();
-        by_name.sort_unstable();
-        by_kind.sort_by(|a, b| kind_key(&all[*a]).cmp(&kind_key(&all[*b])));
+        by_name.stable_sort();
+        by_kind.stable_sort_by(|a, b| kind_key(&all[*a]).cmp(&kind_key(&all[*b])));
         Resources { all, by_name, by_kind }
     }
 

@@ -1,5 +1,7 @@
 //! The protobuf layout of a type's fields, and how it maps to their JSON layout.
 
+use ordered::StableSort;
+
 use super::{Field, Member};
 
 /// One entry of a protobuf message, in ascending order of tags.
@@ -46,7 +48,7 @@ impl WirePlan {
                 }
             }
         }
-        entries.sort_by_key(Wire::tag);
+        entries.stable_sort_by_key(Wire::tag);
         let mut by_tag = vec![0; entries.last().map_or(0, |last| last.tag() as usize + 1)];
         for (at, entry) in entries.iter().enumerate() {
             by_tag[entry.tag() as usize] = at as u16 + 1;

@@ -1,10 +1,9 @@
 //! The AlwaysPullImages plugin makes every container pull its image, so that a pod cannot run a private image
 //! that is cached on the node (upstream `plugin/pkg/admission/alwayspullimages`). Off by default.
 
-use std::collections::BTreeSet;
-
 use apimachinery::field::{self, Error, Path};
 use apimachinery::status::Status;
+use ordered::CollectOrdered;
 use tree::Value;
 
 use super::{AdmissionAttributes, Operation, View, forbidden, is_pod, items, text};
@@ -21,7 +20,7 @@ fn is_ignored(a: &AdmissionAttributes<'_>, pod: &Value) -> bool {
     match (is_pod(a), a.operation, a.old) {
         (true, Operation::Create, _) => false,
         (true, Operation::Update, Some(old)) => {
-            BTreeSet::from_iter(images(pod)).is_subset(&images(old).collect())
+            ordered::btree_set(images(pod)).is_subset(&images(old).collect_set())
         }
         _ => true,
     }

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use apimachinery::status::Status;
+use ordered::CollectOrdered;
 use tree::{Text, Value, json};
 
 use super::{AdmissionAttributes, Operation, View, is_pod, items, list_mut};
@@ -18,7 +19,7 @@ pub fn mutate(_: &View<'_>, a: &AdmissionAttributes<'_>, pod: &mut Value) -> Res
     let is_extended = |name: &&Text| {
         name.contains('/') && !name.contains("kubernetes.io/") && !name.starts_with("requests.")
     };
-    let names: BTreeSet<Text> = requests.flat_map(|r| r.keys()).filter(is_extended).cloned().collect();
+    let names: BTreeSet<Text> = requests.flat_map(|r| r.keys()).filter(is_extended).cloned().collect_set();
     for name in names {
         let toleration = json!({"key": name, "operator": "Exists", "effect": "NoSchedule"});
         let Some(all) = list_mut(&mut pod["spec"], "tolerations") else { continue };

@@ -13,6 +13,7 @@ use apimachinery::{
     schema::Resource,
     status::Status,
 };
+use ordered::CollectOrdered;
 use tree::Value;
 
 use crate::admission_attributes::{AdmissionAttributes, Operation};
@@ -310,7 +311,7 @@ pub fn namespace_labels(
     let is_written = matches!(request.operation, Operation::Create | Operation::Update);
     if request.resource == "namespaces" && request.subresource.is_empty() && is_written {
         let labels = object["metadata"]["labels"].as_object().into_iter().flatten();
-        return Ok(labels.filter_map(|(k, v)| Some((k.to_string(), v.as_str()?.to_owned()))).collect());
+        return Ok(labels.filter_map(|(k, v)| Some((k.to_string(), v.as_str()?.to_owned()))).collect_map());
     }
     stored(request.namespace).ok_or_else(|| Status::not_found("", "namespaces", request.namespace))
 }

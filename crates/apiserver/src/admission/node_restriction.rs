@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use apimachinery::status::Status;
 use kinds::volume_binding::MIGRATED;
+use ordered::CollectOrdered;
 use tree::{Text, Value};
 
 use super::{AdmissionAttributes, Operation, View, forbidden, has_annotation, items, text};
@@ -315,7 +316,7 @@ fn own_node(a: &AdmissionAttributes<'_>, node: &str, new: &Value) -> Result<(), 
 fn forbidden_labels(new: &Value, old: &Value) -> String {
     let (new, old) = (&new["metadata"]["labels"], &old["metadata"]["labels"]);
     let keys = |v: &Value| v.as_object().map(|m| m.keys().cloned().collect::<Vec<_>>()).unwrap_or_default();
-    let all: BTreeSet<Text> = keys(new).into_iter().chain(keys(old)).collect();
+    let all: BTreeSet<Text> = keys(new).into_iter().chain(keys(old)).collect_set();
     let changed = all.into_iter().filter(|k| new.get(k) != old.get(k));
     changed.filter(|k| !is_kubelets(k)).collect::<Vec<_>>().join(", ")
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use apimachinery::labels::{Operator, Requirement};
 use apimachinery::status::Status;
+use ordered::CollectOrdered;
 use serde::Deserialize;
 use tree::Value;
 
@@ -33,7 +34,7 @@ impl Configuration {
             Ok((name, labels))
         };
         let texts = texts.map_err(|error| error.to_string())?;
-        texts.into_iter().flatten().map(read).collect::<Result<_, _>>().map(Self)
+        texts.into_iter().flatten().map(read).try_collect_map().map(Self)
     }
 }
 
@@ -47,7 +48,7 @@ fn labels(text: &str) -> Result<Labels, String> {
         Requirement::new(&key, Operator::Equals, vec![value.clone()]).map_err(|error| error.to_string())?;
         Ok((key, value))
     };
-    text.split(',').filter(|_| !text.is_empty()).map(one).collect()
+    text.split(',').filter(|_| !text.is_empty()).map(one).try_collect_map()
 }
 
 fn of_namespace(view: &View<'_>, a: &AdmissionAttributes<'_>) -> Result<Labels, Status> {

@@ -11,6 +11,7 @@ use apimachinery::field::{Error, ErrorList, Path, quote};
 use apimachinery::names;
 use apimachinery::status::Status;
 use kinds::pod_security::{self, Level, Policy, Standard, Version};
+use ordered::CollectOrdered;
 use serde::Deserialize;
 use tree::{List, Value};
 
@@ -152,7 +153,7 @@ fn of_labels(view: &View<'_>, labels: &BTreeMap<String, String>) -> (Policy, Err
 
 fn labels_of(object: &Value) -> BTreeMap<String, String> {
     let all = object["metadata"]["labels"].as_object().into_iter().flatten();
-    all.filter_map(|(key, value)| Some((key.to_string(), value.as_str()?.to_owned()))).collect()
+    all.filter_map(|(key, value)| Some((key.to_string(), value.as_str()?.to_owned()))).collect_map()
 }
 
 /// Whether the request's user or namespace is exempt.

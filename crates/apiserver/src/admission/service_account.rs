@@ -6,6 +6,7 @@ use std::sync::{Arc, LazyLock};
 
 use apimachinery::names;
 use apimachinery::status::Status;
+use ordered::CollectOrdered;
 use tree::{List, Value, json};
 
 use super::{
@@ -178,7 +179,7 @@ static TOKEN_SOURCE: LazyLock<Value> = LazyLock::new(|| {
 
 /// Checks that a pod uses only the secrets that its service account lists.
 fn limit_secrets(account: &Value, pod: &Value) -> Result<(), String> {
-    let listed = |key: &str| items(account, key).map(|s| text(s, "/name")).collect::<BTreeSet<_>>();
+    let listed = |key: &str| items(account, key).map(|s| text(s, "/name")).collect_set();
     let mountable = listed("/secrets");
     let owner = text(account, "/metadata/name");
     let tail = format!("is not allowed because service account {owner} does not reference that secret");
@@ -204,7 +205,7 @@ fn limit_secrets(account: &Value, pod: &Value) -> Result<(), String> {
 
 /// The same for the environment of some of its containers.
 fn limit_secrets_of(account: &Value, pod: &Value, lists: &[(&str, &str)]) -> Result<(), String> {
-    let mountable: BTreeSet<&str> = items(account, "/secrets").map(|s| text(s, "/name")).collect();
+    let mountable: BTreeSet<&str> = items(account, "/secrets").map(|s| text(s, "/name")).collect_set();
     let owner = text(account, "/metadata/name");
     let tail = format!("is not allowed because service account {owner} does not reference that secret");
     for (list, word) in lists {

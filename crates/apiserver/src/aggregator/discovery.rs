@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use apimachinery::gvk::api_version;
 use etcd::Store;
+use ordered::StableSort;
 use tree::{Map, Value, json};
 
 use super::merge::text;
@@ -148,7 +149,7 @@ fn order(
             sort_versions(versions, |version| place(extras, &name, text(&version["version"])));
         }
     }
-    groups.sort_by_cached_key(|group| {
+    groups.stable_sort_by_cached_key(|group| {
         let name = name(group);
         let versions = group["versions"].as_array().map(tree::List::as_slice).unwrap_or_default();
         let places: Vec<VersionPriority> =
@@ -161,7 +162,7 @@ fn order(
 fn sort_versions(versions: &mut tree::List, place: impl Fn(&Value) -> VersionPriority) {
     let mut placed: Vec<(VersionPriority, Value)> =
         std::mem::take(versions).into_iter().map(|version| (place(&version), version)).collect();
-    placed.sort_by(|(a, _), (b, _)| by_version(a, b));
+    placed.stable_sort_by(|(a, _), (b, _)| by_version(a, b));
     *versions = placed.into_iter().map(|(_, version)| version).collect();
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ordered::CollectOrdered;
 use tree::{List, Value};
 
 /// Merges the groups of all servers, which are passed in name order.
@@ -36,7 +37,7 @@ fn resource(first: &mut Value, other: &Value) {
     for (field, name) in [("verbs", None), ("subresources", Some("subresource"))] {
         let both = items(&first[field]).iter().chain(items(&other[field]));
         let by_name: BTreeMap<&str, &Value> =
-            both.map(|one| (text(name.map_or(one, |name| &one[name])), one)).collect();
+            both.map(|one| (text(name.map_or(one, |name| &one[name])), one)).collect_map();
         let all: List = by_name.into_values().cloned().collect();
         if !all.is_empty() {
             first[field] = all.into();
@@ -60,8 +61,8 @@ fn united(lists: &[&[Value]], name: fn(&Value) -> &str, add: fn(&mut Value, &Val
 /// All names, in an order consistent with each list. Ties are broken alphabetically, and conflicting lists
 /// give a fully alphabetical order. A list that contains all names is used unchanged.
 fn order<'a>(lists: &[Vec<&'a str>]) -> Vec<&'a str> {
-    let mut waits_for: BTreeMap<&str, usize> = lists.iter().flatten().map(|name| (*name, 0)).collect();
-    if let Some(whole) = lists.iter().find(|list| BTreeSet::from_iter(list.iter()).len() == waits_for.len()) {
+    let mut waits_for: BTreeMap<&str, usize> = lists.iter().flatten().map(|name| (*name, 0)).collect_map();
+    if let Some(whole) = lists.iter().find(|list| ordered::btree_set(list.iter()).len() == waits_for.len()) {
         return whole.clone();
     }
     let mut followers: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
@@ -70,7 +71,7 @@ fn order<'a>(lists: &[Vec<&'a str>]) -> Vec<&'a str> {
         *waits_for.entry(pair[1]).or_default() += 1;
     }
     let mut free: BTreeSet<&str> =
-        waits_for.iter().filter(|(_, count)| **count == 0).map(|(name, _)| *name).collect();
+        waits_for.iter().filter(|(_, count)| **count == 0).map(|(name, _)| *name).collect_set();
     let mut ordered = Vec::new();
     while let Some(name) = free.pop_first() {
         ordered.push(name);

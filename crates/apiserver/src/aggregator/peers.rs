@@ -19,6 +19,7 @@ use apimachinery::status::Status;
 use client::Backoff;
 use etcd::{Watch, WatchStream};
 use http::{HeaderMap, HeaderValue, Request, Response};
+use ordered::CollectOrdered;
 use tasks::{Finished, Tasks};
 use tokio_util::sync::DropGuard;
 use tree::{List, Value, json};
@@ -211,7 +212,11 @@ fn extension_versions(server: &ApiServer) -> BTreeSet<GroupVersion> {
     let remote = services.iter().filter(|service| service.remote.is_some());
     let remote = remote.map(|one| (one.description.group.clone(), one.description.version.clone()));
     let custom = server.catalog.all();
-    custom.iter().map(|one| (String::from(&*one.group), String::from(&*one.version))).chain(remote).collect()
+    custom
+        .iter()
+        .map(|one| (String::from(&*one.group), String::from(&*one.version)))
+        .chain(remote)
+        .collect_set()
 }
 
 /// A peer's groups without these versions, and with known fields only.

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use ordered::CollectOrdered;
 use tree::{Value, json};
 
 use crate::apiservices::service::{
@@ -23,7 +24,7 @@ pub fn object(group: &str, version: &str, (of_group, of_version): (i64, i64), ma
 
 /// The APIServices of the built-in versions among `served`.
 pub fn built_in<'a>(served: impl Iterator<Item = (&'a str, &'a str)>) -> tree::List {
-    let all: BTreeSet<(&str, &str)> = served.filter(|(group, _)| *group != OWN_GROUP).collect();
+    let all: BTreeSet<(&str, &str)> = served.filter(|(group, _)| *group != OWN_GROUP).collect_set();
     let known =
         all.into_iter().filter_map(|(group, version)| Some((group, version, priority(group, version)?)));
     known.map(|(group, version, priority)| object(group, version, priority, "onstart")).collect()

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use kinds::check::{Lookup, items, text};
+use ordered::CollectOrdered;
 
 use super::{Value, json, needs_health_check, node_port, strings};
 
@@ -40,7 +41,7 @@ pub(super) fn ports(service: &mut Value, old: &Value) {
         return;
     }
     let Some(ports) = service.pointer_mut("/spec/ports").and_then(Value::as_array_mut) else { return };
-    let requested: BTreeSet<u16> = ports.iter().map(node_port).collect();
+    let requested: BTreeSet<u16> = ports.iter().map(node_port).collect_set();
     let known = Lookup::by("name", items(&old["spec"], "ports"));
     for port in ports.iter_mut().filter(|port| port["nodePort"].is_null()) {
         let before = known.get(text(port, "name"));

@@ -28,6 +28,7 @@ use apimachinery::{
     status::Status,
 };
 use ipnet::IpNet;
+use ordered::{CollectOrdered, StableSort};
 use tokio::sync::Notify;
 use tree::{Value, json};
 
@@ -354,7 +355,7 @@ impl Allocators {
             let mut by_port: BTreeMap<i64, u16> = BTreeMap::new();
             let asking = ports.iter().rev().filter(|port| old.is_none() && node_port(port) != 0);
             let requested_ports: BTreeMap<i64, u16> =
-                asking.map(|port| (port["port"].as_i64().unwrap_or_default(), node_port(port))).collect();
+                asking.map(|port| (port["port"].as_i64().unwrap_or_default(), node_port(port))).collect_map();
             for index in 0..ports.len() {
                 let own = node_port(&ports[index]);
                 let refuse = |desired: i64, why: String| {
@@ -596,7 +597,7 @@ pub(crate) fn held_ports(service: &Value) -> Vec<u16> {
         let health = service["spec"]["healthCheckNodePort"].as_u64().unwrap_or(0) as u16;
         ports.extend((health != 0).then_some(health));
     }
-    ports.sort_unstable();
+    ports.stable_sort();
     ports.dedup();
     ports
 }

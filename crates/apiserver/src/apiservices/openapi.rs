@@ -9,6 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use etcd::Store;
+use ordered::CollectOrdered;
 use serde::de::Error as _;
 use sha2::{Digest as _, Sha256};
 use tree::{Map, Value, json};
@@ -73,7 +74,7 @@ fn put_in_place(paths: &mut Map, shared: &Map) -> Result<(), serde_json::Error> 
     let sized: BTreeMap<&str, (&Value, usize)> = shared
         .iter()
         .map(|(name, one)| (name.as_str(), (one, one.to_string().len() + weight(one))))
-        .collect();
+        .collect_map();
     let mut added = 0;
     for (key, part) in paths.values_mut().filter_map(Value::as_object_mut).flatten() {
         let list = if key.as_str() == "parameters" { Some(part) } else { part.get_mut("parameters") };

@@ -6,6 +6,7 @@ use std::{
     sync::LazyLock,
 };
 
+use ordered::CollectOrdered;
 use tree::Value;
 
 /// `kube-aggregator.kubernetes.io/automanaged`: `onstart` or `true`.
@@ -84,7 +85,7 @@ static BY_VERSION: LazyLock<Priorities> = LazyLock::new(|| {
         let mut number = || words.next()?.parse().ok();
         Some(((group, version), (number()?, number()?)))
     };
-    PRIORITIES.lines().filter_map(read).collect()
+    PRIORITIES.lines().filter_map(read).collect_map()
 });
 
 /// The priorities of a built-in group and version; `None` for any other.

@@ -8,6 +8,7 @@ use std::thread::{self, JoinHandle};
 
 use apimachinery::clock::Clock;
 use jiff::{SignedDuration, Timestamp};
+use ordered::StableSort;
 use tokio::sync::mpsc;
 
 use super::Entry;
@@ -181,7 +182,7 @@ fn old_files(path: &Path) -> io::Result<Vec<(Timestamp, PathBuf)>> {
             found.push((at.timestamp(), file));
         }
     }
-    found.sort_by(|a, b| b.1.cmp(&a.1));
+    found.stable_sort_by(|a, b| b.1.cmp(&a.1));
     Ok(found)
 }
 

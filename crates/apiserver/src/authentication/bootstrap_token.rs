@@ -7,6 +7,7 @@ use apimachinery::time;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
+use ordered::StableSort;
 use tree::Value;
 
 use super::{Lookup, UserInfo, authenticated, same};
@@ -44,7 +45,7 @@ pub fn authenticate(token: &str, lookup: &Lookup, now: Timestamp) -> Result<Opti
             user.groups.push(group.to_owned());
         }
     }
-    user.groups.sort_unstable();
+    user.groups.stable_sort();
     Ok(Some(authenticated(user)))
 }
 

@@ -1,6 +1,7 @@
 //! Service account issuer discovery, which lets relying parties verify tokens:
 //! `/.well-known/openid-configuration` and `/openid/v1/jwks`.
 
+use ordered::StableSort;
 use tree::{List, Value, json};
 
 use super::jwt::Algorithm;
@@ -24,7 +25,7 @@ pub fn configuration(verifier: &Verifier, jwks_uri: &str) -> Value {
             algorithms.push(name);
         }
     }
-    algorithms.sort_unstable();
+    algorithms.stable_sort();
     json!({
         "issuer": verifier.issuers().first(),
         "jwks_uri": jwks_uri,

@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use jiff::{SignedDuration, Timestamp};
+use ordered::CollectOrdered;
 use serde::Deserialize;
 use tokio::time::timeout;
 use tree::{Value, json};
@@ -174,7 +175,7 @@ impl WebhookClient {
             name: user.username.unwrap_or_default(),
             uid: user.uid.unwrap_or_default(),
             groups: strings(user.groups),
-            extra: user.extra.into_iter().flatten().map(|(key, values)| (key, strings(values))).collect(),
+            extra: user.extra.into_iter().flatten().map(|(key, values)| (key, strings(values))).collect_map(),
         };
         Ok(Some(Identity { audiences: shared, ..authenticated(user).into() }))
     }

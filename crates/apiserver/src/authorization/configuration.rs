@@ -9,6 +9,7 @@ use apimachinery::{
     field::{Error as Fault, Path, aggregate, aggregate_messages},
     names,
 };
+use ordered::CollectOrdered;
 use serde::{Deserialize, Deserializer};
 
 use super::{Mode, webhook::Condition};
@@ -211,7 +212,7 @@ impl Configuration {
         let has =
             |mode: &Mode| planned.iter().any(|it| matches!(it, AuthorizerPlan::Mode(other) if other == mode));
         let missing: BTreeSet<&str> =
-            required.iter().filter(|mode| !has(mode)).map(|mode| mode.name()).collect();
+            required.iter().filter(|mode| !has(mode)).map(|mode| mode.name()).collect_set();
         if !missing.is_empty() {
             let missing: Vec<&str> = missing.into_iter().collect();
             found.push(format!("missing required types: [{}]", missing.join(" ")));

@@ -15,6 +15,7 @@ use apimachinery::{schema::Resource, status::Status};
 use etcd::{KeyRange, Watch};
 use futures::StreamExt as _;
 use http::Method;
+use ordered::CollectOrdered;
 use tasks::Tasks;
 use tree::Value;
 
@@ -43,7 +44,7 @@ impl CrdSummaries {
     /// Syncs with the store. Watch events would lag, and a name that is taken would appear free meanwhile.
     fn catch_up(&mut self, server: &ApiServer, crds: &Resource) {
         let all = server.storage.all(crds, "");
-        let there: BTreeSet<&str> = all.iter().map(|kv| storage::name_in(crds, &kv.key).1).collect();
+        let there: BTreeSet<&str> = all.iter().map(|kv| storage::name_in(crds, &kv.key).1).collect_set();
         self.0.retain(|name, _| there.contains(name.as_str()));
         for kv in &all {
             let name = storage::name_in(crds, &kv.key).1;
@@ -82,7 +83,7 @@ pub async fn run(server: Arc<ApiServer>, tasks: Tasks) {
         let from = store.published() + 1;
         let mut stream = store.watch(Watch::new(KeyRange::prefix(prefix.clone())).start_revision(from));
         known.catch_up(&server, crds);
-        let mut again: BTreeSet<String> = known.0.keys().cloned().collect();
+        let mut again: BTreeSet<String> = known.0.keys().cloned().collect_set();
         loop {
             let todo = std::mem::take(&mut again);
             for name in server.metrics.crd_queue.measure(todo.into_iter()) {
@@ -94,7 +95,7 @@ pub async fn run(server: Arc<ApiServer>, tasks: Tasks) {
             // Each served group version gets an APIService.
             let shown = server.catalog.all();
             let versions = shown.iter().map(|r| (r.group.to_string(), r.version.to_string()));
-            server.aggregator.serve_custom(versions.collect());
+            server.aggregator.serve_custom(versions.collect_set());
             let wait = if again.is_empty() { Duration::MAX } else { RETRY };
             let next = tokio::select! {
                 biased;

@@ -33,6 +33,7 @@ use futures::{
     future::{join_all, select_all},
 };
 use http::Method;
+use ordered::CollectOrdered;
 use tasks::Finished;
 use tokio::time::{Instant, sleep_until};
 use tree::json;
@@ -167,7 +168,7 @@ pub async fn run(server: &Arc<ApiServer>) -> Result<(), Status> {
     server.start_task("bootstrap-objects", move |server, _| {
         let (watches, due) = first.take().unwrap_or_else(|| {
             let watches = self::watches(&server);
-            let all = watches.iter().map(|(duty, _)| *duty).collect();
+            let all = watches.iter().map(|(duty, _)| *duty).collect_set();
             (watches, all)
         });
         follow(server, watches, due)

@@ -16,6 +16,7 @@ use apimachinery::status::Status;
 use etcd::{KeyRange, Put, Range};
 use http::Method;
 use jiff::{SignedDuration, Timestamp};
+use ordered::StableSort;
 use tree::{Value, json};
 
 use super::{reconcile, write};
@@ -57,7 +58,7 @@ pub fn addresses(server: &ApiServer) -> Vec<IpAddr> {
     let name = |key: &[u8]| std::str::from_utf8(key).ok()?.strip_prefix(ADDRESSES)?.parse::<IpAddr>().ok();
     let mut out: Vec<IpAddr> = kvs.iter().filter_map(|kv| name(&kv.key)).collect();
     // Sort as strings, as upstream does.
-    out.sort_by_key(IpAddr::to_string);
+    out.stable_sort_by_key(IpAddr::to_string);
     out.dedup();
     out
 }

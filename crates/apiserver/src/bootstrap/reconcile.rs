@@ -3,6 +3,7 @@
 //! controller.
 
 use apimachinery::labels::Selector;
+use ordered::StableSort;
 use tree::{Map, Value};
 
 use super::{flow_control, policy::AUTO_UPDATE};
@@ -195,7 +196,7 @@ pub fn binding(existing: &Value, expected: &Value) -> Change {
 /// The aggregated ClusterRoles whose rules are out of date, with their new rules. Aggregation may be nested.
 pub fn aggregate(roles: &[Value]) -> tree::List {
     let mut now: tree::List = roles.to_vec().into();
-    now.sort_by(|a, b| a["metadata"]["name"].as_str().cmp(&b["metadata"]["name"].as_str()));
+    now.stable_sort_by(|a, b| a["metadata"]["name"].as_str().cmp(&b["metadata"]["name"].as_str()));
     // Nested aggregation needs one round per level.
     for _ in 0..now.len() {
         let mut changed = false;

@@ -14,6 +14,7 @@ use apimachinery::{
     schema::{Resource, ResourceRef},
 };
 use etcd::{EventKind, KeyRange, KeyValue, Range, Store, Watch, WatchStream};
+use ordered::{CollectOrdered, StableSort};
 use tokio_util::sync::CancellationToken;
 
 use super::Definition;
@@ -100,7 +101,9 @@ impl Catalog {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
         let shown = known.values().filter(|(definition, _)| definition.established);
         let mut all: Vec<_> = shown.flat_map(|(_, records)| records.iter().cloned()).collect();
-        all.sort_by(|a, b| a.group.cmp(&b.group).then_with(|| gvk::compare_versions(&b.version, &a.version)));
+        all.stable_sort_by(|a, b| {
+            a.group.cmp(&b.group).then_with(|| gvk::compare_versions(&b.version, &a.version))
+        });
         all
     }
 
@@ -137,7 +140,7 @@ impl Catalog {
         let prefix = keys::prefix(self.crds?, "").ok()?;
         let found = self.store.range(&Range::prefix(prefix.clone())).ok()?;
         // Lookups run concurrently, so a CRD that still exists must never be missing.
-        let there: BTreeSet<Key> = found.kvs.iter().filter_map(|kv| key_of(&kv.key)).collect();
+        let there: BTreeSet<Key> = found.kvs.iter().filter_map(|kv| key_of(&kv.key)).collect_set();
         self.known.write().unwrap_or_else(PoisonError::into_inner).retain(|at, (definition, _)| {
             let stays = there.contains(at);
             if !stays {

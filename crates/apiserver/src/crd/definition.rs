@@ -16,6 +16,7 @@ use apimachinery::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use etcd::KeyValue;
+use ordered::StableSort;
 use sha2::{Digest, Sha256};
 use tokio_util::sync::CancellationToken;
 use tree::Value;
@@ -173,7 +174,7 @@ impl Definition {
                 .any(|r| r.default_on && *r.group == *definition.group && *r.version == *name)
         };
         order.retain(|at| definition.versions[*at].served && !built_in(&definition.versions[*at].name));
-        order.sort_by(|a, b| {
+        order.stable_sort_by(|a, b| {
             gvk::compare_versions(&definition.versions[*b].name, &definition.versions[*a].name)
         });
         let records = order.into_iter().map(|at| Arc::new(record(&definition, at, accepted))).collect();

@@ -5,6 +5,7 @@ use apimachinery::{
     gvk::api_version,
     schema::{Resource, ResourceRef, Subresource},
 };
+use ordered::StableSort;
 use tree::{List, Map, Value, json};
 
 use crate::crd;
@@ -67,7 +68,7 @@ pub fn resources(served: &[ResourceRef], group: &str, version: &str) -> Option<V
     if list.is_empty() {
         return None;
     }
-    list.sort_by(|a, b| a.0.cmp(&b.0));
+    list.stable_sort_by(|a, b| a.0.cmp(&b.0));
     let resources: List = list.into_iter().map(|(_, entry)| entry).collect();
     let mut document = json!({
         "kind": "APIResourceList",

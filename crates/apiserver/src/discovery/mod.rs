@@ -9,6 +9,7 @@ mod legacy;
 
 use apimachinery::{status::Status, version};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, header};
+use ordered::StableSort;
 use sha2::{Digest, Sha512};
 use tree::{Value, json};
 
@@ -199,7 +200,7 @@ fn paths(server: &ApiServer) -> Vec<String> {
         all.push(format!("/apis/{}/{}", resource.group, resource.version));
     }
     all.extend(server.aggregator.paths(server.storage.store()));
-    all.sort_unstable();
+    all.stable_sort();
     all.dedup();
     all
 }

@@ -8,6 +8,7 @@ use std::{
 use apimachinery::clock::Entropy;
 use bytes::Bytes;
 use jiff::Timestamp;
+use ordered::CollectOrdered;
 
 use super::{
     ENCRYPTED,
@@ -25,7 +26,7 @@ pub fn resource_at(key: &[u8]) -> Option<(&str, &str)> {
             let at = resource.storage.as_ref()?;
             Some((&*at.prefix, (&*at.group, &*resource.plural)))
         });
-        stored.collect()
+        stored.collect_map()
     });
     let rest = std::str::from_utf8(key).ok()?.strip_prefix(ROOT)?.strip_prefix('/')?;
     let mut parts = rest.split('/');

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use http::HeaderValue;
+use ordered::StableSort;
 use tree::Value;
 
 use crate::authorization::Attributes;
@@ -293,7 +294,7 @@ impl Rules {
         if !out.iter().any(|schema| &*schema.name == CATCH_ALL) {
             out.push(built_in(CATCH_ALL, 10_000, catch_all.clone(), Distinguisher::User, "*"));
         }
-        out.sort_by(|a, b| (a.precedence, &a.name).cmp(&(b.precedence, &b.name)));
+        out.stable_sort_by(|a, b| (a.precedence, &a.name).cmp(&(b.precedence, &b.name)));
         // The fallback, for any user.
         out.push(built_in(CATCH_ALL, i64::MAX, catch_all, Distinguisher::User, "*"));
         Self { schemas: out, levels }

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use ordered::StableSort;
+
 use super::location::Location;
 use super::log::SegmentName;
 use super::segment::{Kind, Record};
@@ -47,7 +49,7 @@ impl Summary {
             ]
         });
         let mut topics: Vec<u32> = topics.map(Topic::fingerprint).collect();
-        topics.sort_unstable();
+        topics.stable_sort();
         topics.dedup();
         Some(Self { topics: topics.into(), first: (first.revision, first.time) })
     }

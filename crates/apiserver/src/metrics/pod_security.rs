@@ -7,6 +7,7 @@ use std::{
 
 use exposition::Samples;
 use kinds::pod_security::{Level, Standard, Version};
+use ordered::CollectOrdered;
 
 use crate::admission_attributes::{AdmissionAttributes, Operation};
 
@@ -27,7 +28,7 @@ impl Default for PodSecurity {
     fn default() -> Self {
         let requests =
             ["create", "update"].into_iter().flat_map(|to| [[to, "pod", ""], [to, "controller", ""]]);
-        Self(Mutex::new(requests.map(|request| ((None, request), 0)).collect()))
+        Self(Mutex::new(requests.map(|request| ((None, request), 0)).collect_map()))
     }
 }
 

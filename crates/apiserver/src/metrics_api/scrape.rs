@@ -10,6 +10,7 @@ use apimachinery::status::Status;
 use bytes::Bytes;
 use futures::{FutureExt as _, future::join_all};
 use http::{Request, header};
+use ordered::CollectOrdered;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tree::{List, Value};
@@ -45,7 +46,8 @@ pub(super) async fn nodes(
 ) -> Result<List, Status> {
     let all = stored(server, "nodes", "", named)?;
     if named.is_none() {
-        let names: BTreeSet<&str> = all.iter().filter_map(|node| node["metadata"]["name"].as_str()).collect();
+        let names: BTreeSet<&str> =
+            all.iter().filter_map(|node| node["metadata"]["name"].as_str()).collect_set();
         lock(&server.scrapes.last).retain(|name, _| names.contains(name.as_str()));
     }
     let chosen: List = all.into_iter().filter(|node| selection.takes(node)).collect();
@@ -65,7 +67,7 @@ pub(super) async fn pods(
     let mut chosen = stored(server, "pods", namespace, named)?;
     chosen.retain(|pod| pod["status"]["phase"] == "Running" && selection.takes(pod));
     let names: BTreeSet<&str> =
-        chosen.iter().map(location::node_of).filter(|name| !name.is_empty()).collect();
+        chosen.iter().map(location::node_of).filter(|name| !name.is_empty()).collect_set();
     let mut nodes = Vec::new();
     for name in names {
         nodes.extend(stored(server, "nodes", "", Some(name)).unwrap_or_default());
@@ -75,7 +77,7 @@ pub(super) async fn pods(
         .iter()
         .zip(summaries)
         .filter_map(|(node, summary)| Some((node["metadata"]["name"].as_str()?, summary?)))
-        .collect();
+        .collect_map();
     let now = apimachinery::time::format(server.clock.now());
     let of = |pod: &Value| objects::pod(pod, by_node.get(location::node_of(pod))?, &now);
     Ok(chosen.iter().filter_map(of).collect())

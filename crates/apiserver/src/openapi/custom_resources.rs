@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, sync::LazyLock};
 
 use api::Description;
 use apimachinery::schema::Resource;
+use ordered::CollectOrdered;
 use tree::{Map, Value, json};
 
 use super::{gvk, reference, schemas::ANY_KIND};
@@ -177,7 +178,7 @@ fn simplify(schema: &mut Value) {
             .iter()
             .filter(|(_, field)| field["nullable"] == true)
             .map(|(name, _)| name.clone())
-            .collect(),
+            .collect_set(),
         None => BTreeSet::new(),
     };
     let values_are_nullable = schema["additionalProperties"]["nullable"] == true;

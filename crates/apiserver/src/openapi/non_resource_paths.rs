@@ -1,5 +1,6 @@
 //! OpenAPI documents for non-resource paths: discovery, the server's version, and the issuer's keys.
 
+use ordered::StableSort;
 use tree::{Value, json};
 
 use super::{
@@ -70,7 +71,7 @@ pub fn all(served: &ServedResources) -> Vec<(String, PathDocument)> {
         )
     });
     let mut groups: Vec<&str> = served.iter().map(|r| &*r.group).filter(|group| !group.is_empty()).collect();
-    groups.sort_unstable();
+    groups.stable_sort();
     groups.dedup();
     let groups = groups.into_iter().map(|group| {
         let camel = camel_group(group);
@@ -83,6 +84,6 @@ pub fn all(served: &ServedResources) -> Vec<(String, PathDocument)> {
         )
     });
     let mut out: Vec<(String, PathDocument)> = rows.chain(groups).collect();
-    out.sort_by(|a, b| a.0.cmp(&b.0));
+    out.stable_sort_by(|a, b| a.0.cmp(&b.0));
     out
 }

@@ -1,6 +1,7 @@
 //! Parameters of operations. Names and types are upstream's, and the descriptions are our own.
 
 use apimachinery::schema::{Shape, TypeId};
+use ordered::StableSort;
 use tree::{Map, Value, json};
 
 /// Name, type and description.
@@ -236,7 +237,7 @@ pub fn hoist(item: &mut Map, mut common: tree::List) {
         }
     }
     common.extend(shared);
-    common.sort_by(|a, b| {
+    common.stable_sort_by(|a, b| {
         let key = |p: &Value| (p["name"].as_str().map(str::to_owned), p["in"].as_str().map(str::to_owned));
         key(a).cmp(&key(b))
     });

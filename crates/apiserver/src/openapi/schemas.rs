@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, io};
 
 use api::Description;
 use apimachinery::schema::{Field, ListType, Resource, Shape, Type, TypeId};
+use ordered::StableSort;
 use tree::{Map, Value, json};
 
 use super::{
@@ -246,7 +247,7 @@ fn values(field: &Field) -> Vec<&'static str> {
         return Vec::new();
     };
     let mut values: Vec<&str> = named.values.iter().map(|value| &**value).collect();
-    values.sort_unstable();
+    values.stable_sort();
     values
 }
 

@@ -1,6 +1,7 @@
 //! Converts v3 paths and operations to v2, in JSON and in gnostic's protobuf. kubectl up to 1.26 checks here
 //! whether a kind supports `dryRun`.
 
+use ordered::StableSort;
 use tree::{Map, Value, json};
 
 use super::v2::{Message, encode, older};
@@ -35,7 +36,7 @@ fn media_types(content: &Value) -> Value {
     let mut all: Vec<&str> =
         content.as_object().into_iter().flatten().map(|(name, _)| name.as_str()).collect();
     // In upstream's order: generated clients take the first.
-    all.sort_by_key(|name| {
+    all.stable_sort_by_key(|name| {
         (*name != "text/plain", name.contains("stream"), name.contains("protobuf"), name.contains("apply"))
     });
     all.into_iter().map(Value::from).collect()

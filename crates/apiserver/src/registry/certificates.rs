@@ -7,6 +7,7 @@ use apimachinery::{
     field::{Error, ErrorList, Path, quote},
     status::Status,
 };
+use ordered::CollectOrdered;
 use tree::{Map, Value, json};
 
 use crate::admission::certificates::for_signer;
@@ -68,7 +69,8 @@ fn sign(spec: &mut Map, user: &UserInfo) {
         spec.insert("groups".into(), user.groups.clone().into());
     }
     if !user.extra.is_empty() {
-        let extra: BTreeMap<&str, &Vec<String>> = user.extra.iter().map(|(k, v)| (k.as_str(), v)).collect();
+        let extra: BTreeMap<&str, &Vec<String>> =
+            user.extra.iter().map(|(k, v)| (k.as_str(), v)).collect_map();
         spec.insert("extra".into(), json!(extra));
     }
 }

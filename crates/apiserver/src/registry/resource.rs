@@ -5,6 +5,7 @@
 use std::collections::{BTreeSet, HashSet};
 
 use apimachinery::field::{Error, ErrorList, Path};
+use ordered::CollectOrdered;
 use tree::Value;
 
 use crate::authorization::{Attributes, forbidden};
@@ -83,7 +84,7 @@ fn devices(scope: &Scope<'_>, new: &Value, old: &Value, path: &Path<'_>, errors:
 fn changed_drivers<'a>(new: &'a Value, old: &'a Value) -> BTreeSet<&'a str> {
     let all = |status: &'a Value| HashSet::<&Value>::from_iter(kinds::check::items(status, "devices"));
     let (new, old) = (all(new), all(old));
-    new.symmetric_difference(&old).map(|device| device["driver"].as_str().unwrap_or_default()).collect()
+    new.symmetric_difference(&old).map(|device| device["driver"].as_str().unwrap_or_default()).collect_set()
 }
 
 /// The one node that an allocation is for, if it names one.

@@ -1,8 +1,6 @@
 //! Validation of object metadata, following upstream's `apimachinery/pkg/api/validation`. The rules that also
 //! apply to embedded objects are in [`kinds::object_meta`].
 
-use std::collections::BTreeSet;
-
 use apimachinery::{
     field::{Error, ErrorList, Path},
     schema::Resource,
@@ -26,7 +24,7 @@ pub fn validate(resource: &Resource, object: &Value, rule: NameRule, errors: &mu
 pub fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     let path = Path::new("metadata");
     if meta::is_being_deleted(old) {
-        let before = BTreeSet::from_iter(meta::finalizers(old));
+        let before = ordered::btree_set(meta::finalizers(old));
         let added: Vec<&str> = meta::finalizers(new).into_iter().filter(|f| !before.contains(f)).collect();
         if !added.is_empty() {
             let shown: Vec<String> = added.iter().map(|f| format!("{f:?}")).collect();

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use api::feature_gates::Gates;
 use apimachinery::{field::ErrorList, schema::Resource};
 use kinds::strategy::WriteContext;
+use ordered::CollectOrdered;
 use tree::Value;
 
 use super::validate_meta;
@@ -102,7 +103,7 @@ pub fn warnings_of_update(
 
 /// Warns about finalizers without a domain, which custom resources allow.
 fn finalizers(new: &Value, old: Option<&Value>, warnings: &Warnings) {
-    let before: BTreeSet<&str> = old.into_iter().flat_map(meta::finalizers).collect();
+    let before: BTreeSet<&str> = old.into_iter().flat_map(meta::finalizers).collect_set();
     for finalizer in meta::finalizers(new).into_iter().filter(|finalizer| !before.contains(finalizer)) {
         let standard =
             matches!(finalizer, "kubernetes") || [meta::FOREGROUND, meta::ORPHAN].contains(&finalizer);

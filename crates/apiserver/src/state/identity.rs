@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use etcd::KeyRange;
+use ordered::CollectOrdered;
 use sha2::{Digest, Sha256};
 use tree::Value;
 
@@ -35,7 +36,7 @@ pub fn others(server: &ApiServer) -> BTreeMap<String, String> {
         let is_other = lease["metadata"]["labels"][IDENTITY_LABEL] == IDENTITY && name != own;
         is_other.then(|| (name.to_owned(), holder.to_owned()))
     };
-    server.storage.read_all(resource, "kube-system").into_iter().filter_map(other).collect()
+    server.storage.read_all(resource, "kube-system").into_iter().filter_map(other).collect_map()
 }
 
 /// The address of the live server with this Lease name. The Lease's annotation is not used, or permission to

@@ -45,7 +45,7 @@ impl Usage {
                 .ok_or_else(|| invalid("sinceSeconds", "a positive number"))?,
         };
         let grid = Grid::until(self.clock.now().as_second(), since.min(retention));
-        let namespaces = BTreeSet::from_iter(query.all("namespace").filter(|name| !name.is_empty()));
+        let namespaces = ordered::btree_set(query.all("namespace").filter(|name| !name.is_empty()));
         if namespaces.len() > MAX_NAMESPACES {
             return Err(Status::bad_request(format!("name at most {MAX_NAMESPACES} namespaces")));
         }

@@ -138,7 +138,7 @@ fn containers(pod: &Value) -> Vec<ContainerFacts> {
     ];
     let of_list = |(specs, statuses): (&str, &str)| {
         let statuses =
-            BTreeMap::from_iter(items(&pod["status"][statuses]).iter().map(|it| (text(&it["name"]), it)));
+            ordered::btree_map(items(&pod["status"][statuses]).iter().map(|it| (text(&it["name"]), it)));
         items(&pod["spec"][specs]).iter().map(move |spec| {
             let status = statuses.get(text(&spec["name"]));
             let limit = Quantity::from_value(&spec["resources"]["limits"]["memory"]);

@@ -8,6 +8,7 @@ use std::{
 };
 
 use client::{Access, Secret};
+use ordered::CollectOrdered;
 use rustls::{client::ResolvesClientCert, sign::CertifiedKey};
 
 use crate::connection::trust;
@@ -90,9 +91,9 @@ impl Credentials {
                 }
                 _ => None,
             };
-            Ok((name, Arc::new(Credential { identity, access })))
+            Ok::<_, String>((name, Arc::new(Credential { identity, access })))
         });
-        Ok(Self { users: users.collect::<Result<_, String>>()?, current })
+        Ok(Self { users: users.try_collect_map()?, current })
     }
 
     /// The user for a host. The names tried are `host:port`, its `*.` wildcards, both without the port if

@@ -10,6 +10,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
+use ordered::StableSort;
 use rustic_core::jiff::{SignedDuration, Timestamp};
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, Statx, StatxFlags, StatxTimestamp, makedev};
 use rustix::io::Errno;
@@ -257,6 +258,6 @@ fn read_xattrs(path: &Path, buffer: &mut [u8]) -> io::Result<Vec<(String, Vec<u8
             length => xattrs.push((name, buffer[..length?].to_vec())),
         }
     }
-    xattrs.sort();
+    xattrs.stable_sort();
     Ok(xattrs)
 }

@@ -11,6 +11,7 @@ use crate::types::Type;
 use crate::value::{List, Map, Result, Value};
 use crate::work::{self, CREATED_BYTES_PER_STEP};
 use apimachinery::field::quote;
+use ordered::StableSort;
 
 /// The default number of fractional digits.
 const PRECISION: usize = 6;
@@ -267,7 +268,7 @@ fn in_map(map: &Map<'_>) -> Result<String> {
             pairs.push((counted(inner(&key)?, &mut length)?, counted(inner(&value)?, &mut length)?));
         }
     }
-    pairs.sort();
+    pairs.stable_sort();
     let shown: Vec<String> = pairs.into_iter().map(|(key, value)| format!("{key}:{value}")).collect();
     Ok(format!("{{{}}}", shown.join(", ")))
 }

@@ -118,7 +118,7 @@ fn map_insert<'a>(args: &[Value<'a>], _: &str) -> Result<Value<'a>> {
         }
     };
     let (mut into, added) = match args {
-        [map, key, value] => (entries(map)?, Entries::from([(key.key(), (key.clone(), value.clone()))])),
+        [map, key, value] => (entries(map)?, ordered::btree_map([(key.key(), (key.clone(), value.clone()))])),
         [map, more] => (entries(map)?, entries(more)?),
         _ => return Err(Error::no_such_overload()),
     };

@@ -5,6 +5,8 @@ use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use ordered::CollectOrdered;
+
 use super::{Client, Download, Error};
 use crate::image_tools::{ArchiveChunk, ListDownloadsRequest, UntagRequest};
 
@@ -55,6 +57,6 @@ impl Client {
         let response =
             self.call("ListDownloads", self.timeout, tools.list_downloads(ListDownloadsRequest {}));
         let all = response.await?.downloads.into_iter();
-        Ok(all.map(|it| (it.digest, Download { done: it.done, total: it.total })).collect())
+        Ok(all.map(|it| (it.digest, Download { done: it.done, total: it.total })).collect_map())
     }
 }

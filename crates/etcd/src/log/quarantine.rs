@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::{fs, io};
 
+use ordered::StableSort;
+
 use super::cut_off::is_cut_off;
 use super::end_mark::END_MARK;
 use super::recovery::META;
@@ -20,7 +22,7 @@ pub fn quarantine_store(data: &Path) -> io::Result<()> {
     // Move in name order, oldest segment first, but the end mark last, so that a crash midway leaves a store
     // that is still detected as damaged.
     let mut names = disk.list()?;
-    names.sort_by_key(|name| name == END_MARK);
+    names.stable_sort_by_key(|name| name == END_MARK);
     for name in names {
         if name == META
             || name == END_MARK

@@ -5,6 +5,8 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use ordered::StableSort;
+
 use super::stack::is_opaque;
 use super::xattrs;
 use crate::{Error, files};
@@ -35,7 +37,7 @@ fn is_same(path: &Path, metadata: &Metadata, other: &Path, buffer: &mut [u8]) ->
     }
     let mut attributes = |path: &Path| {
         let mut all = xattrs::read(path, buffer)?;
-        all.sort();
+        all.stable_sort();
         io::Result::Ok((all, metadata.is_dir() && is_opaque(path)))
     };
     if attributes(path)? != attributes(other)? {

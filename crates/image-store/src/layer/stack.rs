@@ -10,6 +10,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
 
+use ordered::CollectOrdered;
+
 use super::writer::{MAX_LINKS, OPAQUE_MARKER, OPAQUE_XATTR, WHITEOUT_PREFIX};
 use super::xattrs;
 use crate::layout::{LayerPath, LayerRecord, Layout, Stack};
@@ -31,7 +33,7 @@ pub fn build(layout: &Layout, layers: &[Digest]) -> Result<Stack> {
         }
     }
     let above_bottom = &visible[..visible.len().saturating_sub(1)];
-    for path in above_bottom.iter().flat_map(|(_, implicit)| implicit).collect::<BTreeSet<_>>() {
+    for path in above_bottom.iter().flat_map(|(_, implicit)| implicit).collect_set() {
         if !origin(layout, &visible, path).is_some_and(|(_, differs)| differs) {
             continue;
         }

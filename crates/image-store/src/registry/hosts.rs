@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use http::{HeaderMap, HeaderName, HeaderValue};
+use ordered::StableSort;
 use toml::{Spanned, Table, Value};
 use url::Url;
 
@@ -94,7 +95,7 @@ fn parse(text: &str, directory: &Path, registry: &str) -> Result<Vec<Endpoint>, 
         format!("line {}: {}", before.matches('\n').count() + 1, error.message())
     };
     let mut mirrors = Vec::from_iter(toml::from_str::<Mirrors>(text).map_err(explain)?.host);
-    mirrors.sort_by_key(|(url, _)| url.span().start);
+    mirrors.stable_sort_by_key(|(url, _)| url.span().start);
     let mut all = mirrors
         .iter()
         .map(|(url, table)| endpoint(url.get_ref(), table, directory))

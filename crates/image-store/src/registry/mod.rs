@@ -16,6 +16,7 @@ use bytes::Bytes;
 use cri::v1::AuthConfig;
 use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Method, header};
+use ordered::StableSort;
 use tokio::sync::mpsc;
 use url::{Position, Url};
 
@@ -91,7 +92,7 @@ impl Repository {
             self.sessions.iter().enumerate().filter(|(_, session)| is_able(session)).collect();
         // A mirror that may only pull has not been asked yet, and keeps its place.
         let preferred = self.preferred.load(Ordering::Relaxed);
-        able.sort_by_key(|(index, session)| *index < preferred && session.endpoint.can_resolve);
+        able.stable_sort_by_key(|(index, session)| *index < preferred && session.endpoint.can_resolve);
         Attempts::new(able, self.limits.retry_delay)
     }
 

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use ordered::StableSort;
 use regex::Regex;
 
 /// The rules of one mirror, the longest pattern first. k3s tries them in a random order.
@@ -20,7 +21,7 @@ impl Rewrites {
             Ok((regex, replacement.to_owned()))
         };
         let mut rules = rules.into_iter().map(compile).collect::<Result<Vec<_>, String>>()?;
-        rules.sort_by_key(|(regex, _)| Reverse(regex.as_str().len()));
+        rules.stable_sort_by_key(|(regex, _)| Reverse(regex.as_str().len()));
         Ok(Rewrites(rules))
     }
 

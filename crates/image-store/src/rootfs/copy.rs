@@ -9,6 +9,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use cri::v1::IdMapping;
+use ordered::StableSort;
 use rustix::fs::{FileType, SeekFrom, Timespec, major, minor};
 use rustix::io::Errno;
 
@@ -63,7 +64,7 @@ impl<'a> Copier<'a> {
                 fs::read_dir(&source).and_then(|entries| entries.map(read).collect::<io::Result<Vec<_>>>());
             let mut entries = entries.map_err(Error::io("listing", &source))?;
             // Whiteouts go first: the layer may have a new file of the same name.
-            entries.sort_by_key(|(name, _)| !name.as_bytes().starts_with(WHITEOUT_PREFIX));
+            entries.stable_sort_by_key(|(name, _)| !name.as_bytes().starts_with(WHITEOUT_PREFIX));
             for (name, metadata) in entries.iter().filter(|(name, _)| name != OPAQUE_MARKER) {
                 let path = directory.join(name);
                 if let Some(hidden) = name.as_bytes().strip_prefix(WHITEOUT_PREFIX) {

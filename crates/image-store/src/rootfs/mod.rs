@@ -10,6 +10,7 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use ordered::CollectOrdered;
 use rustix::io::Errno;
 use rustix::mount::UnmountFlags;
 
@@ -124,7 +125,7 @@ impl Store {
         files::remove(&self.0.layout.rootfs_record(key))?;
         remove_directory(&self.0.layout.rootfs(key))?;
         let layers = self.state().rootfs.remove(key);
-        self.collect(layers.into_iter().flatten().collect()).and(self.remove_replaced())
+        self.collect(layers.into_iter().flatten().collect_set()).and(self.remove_replaced())
     }
 
     /// Includes those that a crash has left unfinished.

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cri::v1::AuthConfig;
+use ordered::CollectOrdered;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use tokio::sync::oneshot;
@@ -86,7 +87,10 @@ impl ClusterClient {
 
     pub async fn downloads(&self) -> Result<BTreeMap<String, cri::Download>> {
         let downloads: Downloads = self.call(Request::Downloads).await?;
-        Ok(downloads.into_iter().map(|(blob, (done, total))| (blob, cri::Download { done, total })).collect())
+        Ok(downloads
+            .into_iter()
+            .map(|(blob, (done, total))| (blob, cri::Download { done, total }))
+            .collect_map())
     }
 
     /// Gives the node its own record of a shared image.

@@ -41,7 +41,7 @@ pub fn prune(shared: &Path, cluster_directories: &[PathBuf]) -> Result<Usage> {
     remove_unless(&directory.names(), |path| {
         files::read_record::<NameRecord>(path).ok().flatten().is_some_and(|name| images.contains(&name.image))
     })?;
-    let records = BTreeSet::from_iter(images.iter().map(|id| layout.image(*id)));
+    let records = ordered::btree_set(images.iter().map(|id| layout.image(*id)));
     remove_unless(&layout.images(), |path| records.contains(path))?;
     let mut freed = Usage::default();
     let stored = files::names_in(&layout.layers())?;

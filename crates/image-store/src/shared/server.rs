@@ -4,13 +4,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ordered::CollectOrdered;
 use serde::Serialize;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinSet;
 
 use super::ClusterImages;
-use super::protocol::{self, Downloads, Failure, HostCredentials, NamedImage, Request};
+use super::protocol::{self, Failure, HostCredentials, NamedImage, Request};
 use crate::registry::Access;
 use crate::{Error, Reference, Result};
 
@@ -89,7 +90,7 @@ impl ClusterImages {
                     credentials: credentials
                         .into_iter()
                         .map(|HostCredentials(host, it)| (host, it))
-                        .collect(),
+                        .collect_map(),
                     root: Some(caller.root()),
                 };
                 let pull = async { self.pull(name.parse::<Reference>()?, access).await };
@@ -98,9 +99,8 @@ impl ClusterImages {
             Request::Load { archive } => caller.respond(self.load(&caller.locate(&archive)).await),
             Request::Downloads => {
                 let downloads = self.0.layers.downloads().into_iter();
-                caller.respond(Ok(Downloads::from_iter(
-                    downloads.map(|(blob, it)| (blob, (it.done, it.total))),
-                )))
+                caller
+                    .respond(Ok(ordered::btree_map(downloads.map(|(blob, it)| (blob, (it.done, it.total))))))
             }
         }
     }

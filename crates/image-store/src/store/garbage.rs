@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ordered::CollectOrdered;
 use tokio::sync::oneshot;
 
 use super::{State, Store};
@@ -28,7 +29,7 @@ impl Drop for Lease {
             state.leases.entry(*layer).and_modify(|count| *count -= 1);
         }
         state.leases.retain(|_, count| *count > 0);
-        let has_leftovers = !state.unused(self.layers.iter().copied().collect()).is_empty();
+        let has_leftovers = !state.unused(self.layers.iter().copied().collect_set()).is_empty();
         drop(state);
         if has_leftovers {
             self.store.schedule_collection();
@@ -91,7 +92,7 @@ impl Store {
     pub(super) fn collect_garbage(&self) -> Result<()> {
         let layout = &self.0.layout;
         let names = [files::names_in(&layout.layers())?, files::names_in(&layout.downloads())?].concat();
-        self.collect(names.iter().filter_map(|name| Digest::from_hex(name.get(..64)?)).collect())
+        self.collect(names.iter().filter_map(|name| Digest::from_hex(name.get(..64)?)).collect_set())
     }
 
     /// Deletes those of `candidates` that nothing needs, unless the layers are shared.

@@ -11,6 +11,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use linux::run_blocking;
+use ordered::CollectOrdered;
 use tokio::sync::OwnedMutexGuard;
 
 use crate::catalog::Catalog;
@@ -267,7 +268,7 @@ impl Store {
             }
             let serial = store.state().catalog.next_serial();
             let record = ImageRecord {
-                names: names.into_iter().map(|name| (name, serial)).collect(),
+                names: names.into_iter().map(|name| (name, serial)).collect_map(),
                 size,
                 stack: layer::stack::build(&store.0.layout, &file.diff_ids)?,
                 config: file.text,

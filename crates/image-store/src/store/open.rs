@@ -3,6 +3,8 @@
 use std::fs::{self, File, TryLockError};
 use std::os::unix::fs::DirBuilderExt as _;
 
+use ordered::CollectOrdered;
+
 use super::{Role, State, Store, insert};
 use crate::catalog::Catalog;
 use crate::files::read_intact;
@@ -66,7 +68,7 @@ pub fn open(mut config: Config) -> Result<Store> {
     }
     let downloads = files::names_in(&layout.downloads())?;
     let has_leftovers =
-        !downloads.is_empty() || !state.unused(state.layers.keys().copied().collect()).is_empty();
+        !downloads.is_empty() || !state.unused(state.layers.keys().copied().collect_set()).is_empty();
     let partial = downloads.iter().filter_map(|name| Digest::from_hex(name.get(..64)?));
     let finished: Vec<_> = partial.filter(|layer| state.layers.contains_key(layer)).collect();
     let store = Store::new(config, layout, cluster.map_or(Role::Standalone, Role::ClusterNode), state, lock);

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::PathBuf;
 
+use ordered::CollectOrdered;
 use rustix::fs::{CWD, RenameFlags};
 
 use super::{Shared, State, Store};
@@ -31,7 +32,7 @@ pub(crate) struct ReplacedLayer {
 impl State {
     pub(super) fn add_replaced(&mut self, layer: Digest, path: PathBuf) {
         let users = self.rootfs.iter().filter(|(_, layers)| layers.contains(&layer));
-        let users = users.map(|(key, _)| key.clone()).collect();
+        let users = users.map(|(key, _)| key.clone()).collect_set();
         self.replaced.push(ReplacedLayer { layer, path, users });
     }
 }

@@ -13,6 +13,7 @@ use apimachinery::field::Path;
 use apimachinery::gvk::{self, GroupVersionKind};
 use apimachinery::schema::{Schema, Shape, TypeId};
 use cel::DeclType;
+use ordered::CollectOrdered;
 use tree::{Map, Value, json};
 
 use super::expression::{ObjectTypes, Variables, environment};
@@ -112,13 +113,13 @@ fn composed(spec: &Value, typed: ObjectTypes<'_>, params: bool) -> cel::Environm
 /// `next` returns whether to continue with the current rule.
 fn named(spec: &Value, mut next: impl FnMut(&str, &str, &str) -> bool) {
     for rule in items(&spec["matchConstraints"], "resourceRules") {
-        let sorted = |field: &str| texts(rule, field).collect::<BTreeSet<&str>>();
+        let sorted = |field: &str| texts(rule, field).collect_set();
         let (groups, versions) = (sorted("apiGroups"), sorted("apiVersions"));
         if groups.iter().chain(&versions).any(|name| name.contains('*')) {
             continue;
         }
         let plurals: BTreeSet<&str> =
-            sorted("resources").into_iter().filter(|plural| !plural.contains(['*', '/'])).collect();
+            sorted("resources").into_iter().filter(|plural| !plural.contains(['*', '/'])).collect_set();
         let all = groups.iter().flat_map(|group| versions.iter().map(move |version| (group, version)));
         let mut all =
             all.flat_map(|(group, version)| plurals.iter().map(move |plural| (group, version, plural)));

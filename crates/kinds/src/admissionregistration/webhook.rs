@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names;
+use ordered::CollectOrdered;
 use tree::Value;
 
 use super::parts::{FAILURE_POLICIES, MATCH_POLICIES, REINVOCATION_POLICIES, match_conditions, rule};
@@ -40,7 +41,7 @@ impl Requirements {
             |hooks: &[Value]| hooks.iter().map(|hook| hook["matchConditions"].clone()).collect::<Vec<_>>();
         let versions =
             |hook: &Value| items(hook, "admissionReviewVersions").is_empty() || has_known_version(hook);
-        let names: BTreeSet<&str> = old.iter().map(|hook| text(hook, "name")).collect();
+        let names: BTreeSet<&str> = old.iter().map(|hook| text(hook, "name")).collect_set();
         let selectors = |hook: &Value| {
             selector_is_good(&hook["namespaceSelector"]) && selector_is_good(&hook["objectSelector"])
         };

@@ -151,7 +151,7 @@ fn as_of_pods(spec: &Value) -> Cow<'_, Value> {
         pod.remove("hostname");
     }
     if !names.is_empty() {
-        let (all, mut seen) = (BTreeSet::from_iter(&names), BTreeSet::new());
+        let (all, mut seen) = (ordered::btree_set(&names), BTreeSet::new());
         let own = items(pod, "volumes").iter().filter(|volume| !all.contains(&text(volume, "name")));
         let made = names.iter().filter(|name| seen.insert(*name));
         let made = made.map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));

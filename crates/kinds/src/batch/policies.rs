@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use apimachinery::field::{Error, ErrorList, Path};
+use ordered::CollectOrdered;
 use tree::Value;
 
 use super::{indexes, quoted_list};
@@ -34,7 +35,7 @@ pub fn failure(spec: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     }
     let pod = &spec["template"]["spec"];
     let containers = ["containers", "initContainers"].into_iter().flat_map(|field| items(pod, field));
-    let containers: BTreeSet<&str> = containers.map(|container| text(container, "name")).collect();
+    let containers: BTreeSet<&str> = containers.map(|container| text(container, "name")).collect_set();
     for (index, rule) in rules.iter().enumerate() {
         failure_rule(spec, rule, &containers, &list.index(index), errors);
     }

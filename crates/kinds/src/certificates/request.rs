@@ -6,6 +6,7 @@ use apimachinery::field::{Error, ErrorList, Path};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use go_compat::pem;
+use ordered::CollectOrdered;
 use tree::{Value, json};
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -88,7 +89,7 @@ pub fn stamp(new: &mut Value, old: &Value, subresource: &str, now: &str) {
     }
     let known = items(&old["status"], "conditions").iter().rev();
     let since = known.map(|old| ((text(old, "type"), text(old, "status")), text(old, "lastTransitionTime")));
-    let since: BTreeMap<(&str, &str), &str> = since.filter(|(_, since)| !since.is_empty()).collect();
+    let since: BTreeMap<(&str, &str), &str> = since.filter(|(_, since)| !since.is_empty()).collect_map();
     for condition in new.pointer_mut("/status/conditions").and_then(Value::as_array_mut).into_iter().flatten()
     {
         if text(condition, "lastUpdateTime").is_empty() {

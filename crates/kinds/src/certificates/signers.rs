@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use ordered::CollectOrdered;
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::FromDer;
@@ -100,8 +101,8 @@ fn subject(name: &X509Name<'_>) -> Vec<(u8, String)> {
 }
 
 fn are(usages: &[String], required: &[&str]) -> bool {
-    let usages: BTreeSet<&str> = usages.iter().map(String::as_str).collect();
-    usages == required.iter().copied().collect()
+    let usages: BTreeSet<&str> = usages.iter().map(String::as_str).collect_set();
+    usages == required.iter().copied().collect_set()
 }
 
 /// Whether the usages are `all`, sorted, or all but the one that only RSA keys need.

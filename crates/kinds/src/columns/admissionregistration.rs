@@ -1,5 +1,6 @@
 //! Table columns for `admissionregistration.k8s.io`.
 
+use ordered::StableSort;
 use tree::Value;
 
 use super::cell::{count, created, list, map, name, string, text};
@@ -75,7 +76,7 @@ fn parameters(reference: &Value) -> String {
 /// A selector in the form of generated Go code, which is what upstream shows here.
 fn go_selector(selector: &Value) -> String {
     let mut labels: Vec<_> = map(&selector["matchLabels"]).collect();
-    labels.sort_unstable_by_key(|(key, _)| *key);
+    labels.stable_sort_by_key(|(key, _)| *key);
     let labels: String = labels.iter().map(|(key, value)| format!("{key}: {},", string(value))).collect();
     let expressions: String = list(&selector["matchExpressions"])
         .iter()

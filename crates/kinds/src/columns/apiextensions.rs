@@ -1,5 +1,6 @@
 //! Table columns for `apiextensions.k8s.io`.
 
+use ordered::StableSort;
 use tree::Value;
 
 use super::cell::{condition, is_true, joined, list, name, string, text};
@@ -40,7 +41,7 @@ fn served_versions(spec: &Value) -> String {
     };
     let served = list(&spec["versions"]).iter().filter(|version| version["served"] == true);
     let mut labels: Vec<String> = served.map(label).collect();
-    labels.sort_unstable();
+    labels.stable_sort();
     labels.join(",")
 }
 

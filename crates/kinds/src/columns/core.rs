@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
+use ordered::{CollectOrdered, StableSort};
 use tree::Value;
 
 use super::cell::{
@@ -223,7 +224,7 @@ pub(super) static KINDS: Kinds = &[
                 let (mut requests, mut limits) = (Vec::new(), Vec::new());
                 let status = &o["status"];
                 let mut hard: Vec<_> = map(&status["hard"]).collect();
-                hard.sort_unstable_by_key(|(resource, _)| *resource);
+                hard.stable_sort_by_key(|(resource, _)| *resource);
                 for (resource, hard) in hard {
                     let used = text_or(&status["used"][resource.as_str()], "0");
                     let column = if resource.starts_with("limits.") { &mut limits } else { &mut requests };
@@ -319,7 +320,7 @@ pub(super) fn load_balancer(o: &Value) -> String {
                 }
             })
             .filter(|address| !address.is_empty())
-            .collect();
+            .collect_set();
     addresses.into_iter().collect::<Vec<_>>().join(",")
 }
 
@@ -382,7 +383,7 @@ fn node(o: &Value, now: Timestamp) -> Vec<Value> {
             key => key.strip_prefix("node-role.kubernetes.io/"),
         })
         .filter(|role| !role.is_empty())
-        .collect();
+        .collect_set();
     let roles = roles.into_iter().collect::<Vec<_>>().join(",");
     let address = |kind: &str| {
         let addresses = list(&o["status"]["addresses"]);

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
+use ordered::CollectOrdered;
 use tree::{Value, json};
 
 use super::cell::{condition, created, is_true, list, name, number, since, string, text_or, time};
@@ -88,7 +89,7 @@ fn summary(pod: &Value) -> Summary {
     }
     let init = list(&spec["initContainers"]);
     let sidecars: BTreeSet<&str> =
-        init.iter().filter(|c| c["restartPolicy"] == "Always").map(|c| string(&c["name"])).collect();
+        init.iter().filter(|c| c["restartPolicy"] == "Always").map(|c| string(&c["name"])).collect_set();
     let total = list(&spec["containers"]).len() + sidecars.len();
     let (mut all, mut of_sidecars, mut ready) = (Restarts::default(), Restarts::default(), 0);
 
@@ -176,7 +177,7 @@ fn cells(pod: &Value, now: Timestamp) -> Vec<Value> {
         all => {
             // If a condition type appears twice, the first counts.
             let conditions: BTreeMap<&str, &Value> =
-                list(&status["conditions"]).iter().rev().map(|c| (string(&c["type"]), c)).collect();
+                list(&status["conditions"]).iter().rev().map(|c| (string(&c["type"]), c)).collect_map();
             let is_passed = |gate: &&Value| is_true(conditions.get(string(&gate["conditionType"])).copied());
             format!("{}/{all}", gates.iter().filter(is_passed).count())
         }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::quantity::Quantity;
+use ordered::CollectOrdered;
 use tree::Value;
 
 use super::resources;
@@ -44,7 +45,7 @@ fn spec(spec: &Value, errors: &mut ErrorList) {
             errors.push(Error::invalid(&at, shown(), "unsupported scope applied to resource"));
         }
     }
-    conflicts(&unfits.into_keys().collect(), &shown, &at, errors);
+    conflicts(&unfits.into_keys().collect_set(), &shown, &at, errors);
     if let Some(selector) = present(spec, "scopeSelector") {
         scope_selector(spec, selector, &path.child("scopeSelector"), errors);
     }
@@ -137,7 +138,7 @@ fn scope_selector(spec: &Value, selector: &Value, path: &Path<'_>, errors: &mut 
         }
     }
     let shown = || scopes(spec);
-    conflicts(&unfits.into_keys().collect(), &shown, &at, errors);
+    conflicts(&unfits.into_keys().collect_set(), &shown, &at, errors);
 }
 
 fn status(status: &Value, errors: &mut ErrorList) {
@@ -155,7 +156,7 @@ fn validate_update(new: &Value, old: &Value, subresource: &str, errors: &mut Err
         items(&quota["spec"], "scopes")
             .iter()
             .map(|scope| scope.as_str().unwrap_or_default().to_owned())
-            .collect()
+            .collect_set()
     };
     if scopes(new) != scopes(old) {
         let shown = items(&new["spec"], "scopes").to_vec();

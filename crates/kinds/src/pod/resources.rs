@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use api::core::v1::{Container, ContainerStatus, Pod, PodSpec, ResourceRequirements};
 use api::resource::Quantity as Text;
 use apimachinery::quantity::Quantity;
+use ordered::CollectOrdered;
 
 /// Resource name → amount.
 pub type Amounts = BTreeMap<String, Quantity>;
@@ -94,7 +95,7 @@ fn container_statuses(pod: &Pod) -> BTreeMap<&str, &ContainerStatus> {
         .status
         .iter()
         .flat_map(|status| status.init_container_statuses.iter().chain(&status.container_statuses));
-    all.flatten().map(|status| (status.name.as_str(), status)).collect()
+    all.flatten().map(|status| (status.name.as_str(), status)).collect_map()
 }
 
 fn is_infeasible(pod: &Pod) -> bool {
@@ -156,7 +157,7 @@ pub(crate) fn together(
     for (own, is_sidecar) in first {
         // For resources that this container does not name, the sidecars need no more than before.
         let mut now: Amounts =
-            own.keys().filter_map(|name| Some((name.clone(), sidecars.get(name)?.clone()))).collect();
+            own.keys().filter_map(|name| Some((name.clone(), sidecars.get(name)?.clone()))).collect_map();
         add(&mut now, &own);
         raise(&mut peak, &now);
         if is_sidecar {
@@ -175,7 +176,7 @@ pub fn is_sidecar(container: &Container) -> bool {
 
 /// Parses a resource list. Invalid quantities, which validation has already rejected, are skipped.
 pub fn parsed(list: &BTreeMap<String, Text>) -> Amounts {
-    list.iter().filter_map(|(name, text)| Some((name.clone(), Quantity::parse(&text.0).ok()?))).collect()
+    list.iter().filter_map(|(name, text)| Some((name.clone(), Quantity::parse(&text.0).ok()?))).collect_map()
 }
 
 pub fn add(to: &mut Amounts, more: &Amounts) {

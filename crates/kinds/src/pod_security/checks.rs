@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use ordered::CollectOrdered;
 use tree::Value;
 
 use super::{Level, Standard, Version, Violation};
@@ -268,7 +269,7 @@ fn probe_hosts(_: &Value, spec: &Value) -> Option<Violation> {
         !given.is_empty()
     })
     .into_iter()
-    .collect();
+    .collect_set();
     if names.is_empty() {
         return None;
     }
@@ -336,7 +337,7 @@ fn seccomp_annotations(metadata: &Value, spec: &Value) -> Option<Violation> {
                 matches!(value, "runtime/default" | "docker/default") || value.starts_with("localhost/");
             (!valid).then(|| format!("{key}={}", apimachinery::field::quote(value)))
         })
-        .collect();
+        .collect_set();
     if forbidden.is_empty() {
         return None;
     }

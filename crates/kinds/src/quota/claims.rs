@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use api::core::v1::PersistentVolumeClaim;
 use api::dynamic_resources::v1::ResourceClaim;
 use apimachinery::quantity::Quantity;
+use ordered::CollectOrdered;
 
 use super::{Amounts, Scope, add, parsed, whole};
 
@@ -33,7 +34,7 @@ pub fn is_in(claim: &PersistentVolumeClaim, scope: &Scope) -> bool {
     let target = status.and_then(|status| status.modify_volume_status.as_ref());
     let target = target.and_then(|modify| modify.target_volume_attributes_class_name.as_deref());
     let all = [class_name, current, target].into_iter().flatten();
-    let classes: BTreeSet<&str> = all.filter(|name| !name.is_empty()).collect();
+    let classes: BTreeSet<&str> = all.filter(|name| !name.is_empty()).collect_set();
     if scope.operator == "Exists" {
         return !classes.is_empty();
     }
@@ -81,7 +82,7 @@ pub fn is_counted_device(name: &str) -> bool {
 
 /// The maximum number of devices of each class that the claim can be allocated.
 pub fn device_usage(claim: &ResourceClaim) -> Amounts {
-    let mut usage = Amounts::from([(DEVICE_CLAIMS.to_owned(), whole(1))]);
+    let mut usage = ordered::btree_map([(DEVICE_CLAIMS.to_owned(), whole(1))]);
     let devices = |mode: Option<&str>, count: Option<i64>| match mode {
         Some("ExactCount") => count.unwrap_or(0),
         Some("All") => ALL_DEVICES,

@@ -48,7 +48,7 @@ fn requested<'c>(claim: &ResourceClaim, classes: impl Iterator<Item = &'c Value>
             (class["metadata"]["name"].as_str()?, class["spec"]["extendedResourceName"].as_str()?);
         let count = devices.get(&format!("{name}{}", claims::DEVICE_CLASS))?;
         let names = [format!("{}{name}", pods::DEVICE_CLASS), resource.to_owned()];
-        Some(Amounts::from(names.map(|name| (format!("{}{name}", pods::REQUESTS), count.clone()))))
+        Some(ordered::btree_map(names.map(|name| (format!("{}{name}", pods::REQUESTS), count.clone()))))
     };
     let mut all = Amounts::new();
     classes.filter_map(of).for_each(|amounts| super::add(&mut all, &amounts));

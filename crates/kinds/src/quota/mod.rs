@@ -21,6 +21,7 @@ use api::dynamic_resources::v1::ResourceClaim;
 use apimachinery::labels::{Operator, Requirement};
 use apimachinery::quantity::{Format, Quantity};
 use jiff::Timestamp;
+use ordered::CollectOrdered;
 use serde::Deserialize;
 use tree::{Text, Value, json};
 
@@ -126,7 +127,7 @@ impl<'a> Object<'a> {
             }
             Self::Other(group, resource) => &|name| count::names(group, resource).any(|own| own == name),
         };
-        names.into_iter().filter(|name| is_ours(name)).collect()
+        names.into_iter().filter(|name| is_ours(name)).collect_set()
     }
 
     /// Whether a scope selects this object.
@@ -156,10 +157,10 @@ impl<'a> Object<'a> {
             Self::Service(service) => services::usage(service),
             Self::PersistentVolumeClaim(claim) => claims::usage(claim),
             Self::ResourceClaim(claim, extended) => {
-                claims::device_usage(claim).into_iter().chain(extended.clone()).collect()
+                claims::device_usage(claim).into_iter().chain(extended.clone()).collect_map()
             }
             Self::Other(group, resource) => {
-                count::names(group, resource).map(|name| (name, whole(1))).collect()
+                count::names(group, resource).map(|name| (name, whole(1))).collect_map()
             }
         }
     }
@@ -220,7 +221,7 @@ impl Quota {
             let all = value.as_object().into_iter().flatten();
             let read =
                 |(name, value): (&Text, &Value)| Some((name.to_string(), Quantity::from_value(value).ok()?));
-            all.filter_map(read).collect()
+            all.filter_map(read).collect_map()
         };
         let plain = quota["spec"]["scopes"].as_array().into_iter().flatten().filter_map(Value::as_str);
         let plain = plain.map(|name| Scope {
@@ -304,7 +305,7 @@ pub fn charge(
             let used = usage.iter().filter(|(_, amount)| amount.sign() > 0).map(|(name, _)| name.as_str());
             used.filter(|name| l.match_contains.iter().any(|part| name.contains(part.as_str())))
         })
-        .collect();
+        .collect_set();
 
     let mut covered_names = BTreeSet::new();
     let mut covered_scopes: BTreeSet<&str> = BTreeSet::new();
@@ -374,7 +375,8 @@ pub fn charge(
         let mut used = quota.used.clone();
         add(&mut used, &cost);
         let over = |name: &str| used.get(name).zip(quota.hard.get(name)).is_some_and(|(u, h)| u > h);
-        let exceeded: BTreeSet<&str> = cost.keys().map(String::as_str).filter(|name| over(name)).collect();
+        let exceeded: BTreeSet<&str> =
+            cost.keys().map(String::as_str).filter(|name| over(name)).collect_set();
         if !exceeded.is_empty() && !request.is_status {
             let print = |amounts: &Amounts| {
                 let some = amounts.iter().filter(|(name, _)| exceeded.contains(name.as_str()));
@@ -407,7 +409,7 @@ fn join<T: AsRef<str>>(names: impl IntoIterator<Item = T>) -> String {
 }
 
 fn without_zeros(amounts: &Amounts) -> Amounts {
-    amounts.iter().filter(|(_, q)| !q.is_zero()).map(|(name, q)| (name.clone(), q.clone())).collect()
+    amounts.iter().filter(|(_, q)| !q.is_zero()).map(|(name, q)| (name.clone(), q.clone())).collect_map()
 }
 
 /// `new` minus `old`, never below zero.

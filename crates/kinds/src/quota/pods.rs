@@ -96,7 +96,7 @@ fn container_usage(container: &Container) -> Amounts {
 
 /// Requests and limits under the names that quotas have for them.
 fn named(requests: &Amounts, limits: &Amounts) -> Amounts {
-    let mut usage = Amounts::from([("pods".to_owned(), whole(1))]);
+    let mut usage = ordered::btree_map([("pods".to_owned(), whole(1))]);
     for (name, amount) in requests {
         let own_name = PLAIN.contains(&name.as_str()) || name.starts_with("hugepages-");
         if own_name {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use apimachinery::quantity::{Format, Quantity};
 use jiff::Timestamp;
+use ordered::CollectOrdered;
 use tree::{Map, Value, json};
 
 use super::{Amounts, Object, Quota, Scope, add};
@@ -30,9 +31,9 @@ pub fn status<'a>(
     updated["status"]["hard"] = quota["spec"]["hard"].clone();
     let mut updated = Quota::of(&updated);
     let known: BTreeSet<&str> =
-        counted.iter().flat_map(|(group, resource)| limits(quota, group, resource)).collect();
+        counted.iter().flat_map(|(group, resource)| limits(quota, group, resource)).collect_set();
     let zero = || Quantity::new(0, Format::DecimalSI);
-    let mut used: Amounts = known.iter().map(|name| ((*name).to_owned(), zero())).collect();
+    let mut used: Amounts = known.iter().map(|name| ((*name).to_owned(), zero())).collect_map();
     let scopes: Vec<Scope> = std::mem::take(&mut updated.scopes);
     for object in objects {
         if scopes.iter().all(|scope| object.is_in(scope)) {

@@ -1,6 +1,7 @@
 //! Quota usage of Services and their node ports.
 
 use api::core::v1::Service;
+use ordered::CollectOrdered;
 
 use super::{Amounts, whole};
 
@@ -25,5 +26,5 @@ pub fn usage(service: &Service) -> Amounts {
         ("services.nodeports", node_ports),
         ("services.loadbalancers", balancers),
     ];
-    counts.into_iter().map(|(name, count)| (name.to_owned(), whole(count))).collect()
+    counts.into_iter().map(|(name, count)| (name.to_owned(), whole(count))).collect_map()
 }

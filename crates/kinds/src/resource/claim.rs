@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::labels::{validate_label_name, validate_labels};
 use apimachinery::names;
+use ordered::CollectOrdered;
 use tree::Value;
 
 use super::parts::{
@@ -28,9 +29,9 @@ pub struct RequestNames<'a>(BTreeMap<&'a str, BTreeSet<&'a str>>);
 impl RequestNames<'_> {
     pub fn of(devices: &Value) -> RequestNames<'_> {
         let alternatives =
-            |request| items(request, "firstAvailable").iter().map(|sub| text(sub, "name")).collect();
+            |request| items(request, "firstAvailable").iter().map(|sub| text(sub, "name")).collect_set();
         let requests = items(devices, "requests").iter();
-        RequestNames(requests.map(|request| (text(request, "name"), alternatives(request))).collect())
+        RequestNames(requests.map(|request| (text(request, "name"), alternatives(request))).collect_map())
     }
 
     /// `request` or `request/alternative`.

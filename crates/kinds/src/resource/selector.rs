@@ -7,6 +7,7 @@ use std::sync::{Arc, LazyLock};
 use api::dynamic_resources::v1::{Device, DeviceAttribute};
 use apimachinery::quantity::Quantity;
 use cel::{DeclType, Environment, Lookup, Map, Program, Text, Type, Value};
+use ordered::CollectOrdered;
 
 /// The maximum estimated cost of one evaluation.
 const MAX_COST: u64 = 1_000_000;
@@ -81,7 +82,7 @@ fn by_domain<'a>(driver: &'a str, values: Vec<(&'a str, Value<'a>)>) -> Domains<
         let (domain, name) = name.split_once('/').unwrap_or((driver, name));
         domains.entry(domain).or_default().push((Value::string(name), value));
     }
-    Domains(domains.into_iter().map(|(domain, values)| (domain, Value::map(values))).collect())
+    Domains(domains.into_iter().map(|(domain, values)| (domain, Value::map(values))).collect_map())
 }
 
 fn attribute(attribute: &DeviceAttribute) -> Result<Value<'_>, String> {

@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, HashSet};
 
 use apimachinery::field::{Error, ErrorList, Path, go_json};
 use apimachinery::ip;
+use ordered::CollectOrdered;
 use tree::Value;
 
 use super::claim::{MAX_CONFIG, RequestNames};
@@ -36,7 +37,7 @@ fn shown_id(device: &Value) -> String {
 
 fn allocated(status: &Value) -> BTreeSet<String> {
     let results = status.pointer("/allocation/devices/results").and_then(Value::as_array);
-    results.into_iter().flatten().map(device_id).collect()
+    results.into_iter().flatten().map(device_id).collect_set()
 }
 
 /// Drops the device status of deallocated devices.
@@ -47,7 +48,7 @@ pub fn prepare_for_update(new: &mut Value, old: &Value, subresource: &str) {
     keep_for_status(new, old);
     let now = allocated(&new["status"]);
     let gone: BTreeSet<String> =
-        allocated(&old["status"]).into_iter().filter(|id| !now.contains(id)).collect();
+        allocated(&old["status"]).into_iter().filter(|id| !now.contains(id)).collect_set();
     if let Some(devices) = new.pointer_mut("/status/devices").and_then(Value::as_array_mut) {
         devices.retain(|device| !gone.contains(&device_id(device)));
         if devices.is_empty() {

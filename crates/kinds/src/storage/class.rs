@@ -84,7 +84,7 @@ fn parameters(class: &Value, may_be_empty: bool, errors: &mut ErrorList) {
 fn topologies(terms: &[Value], path: &Path<'_>, errors: &mut ErrorList) {
     // Upstream starts with one empty term per actual term, so each empty term counts as a duplicate that many
     // times.
-    let mut seen = BTreeMap::from([(BTreeMap::new(), terms.len())]);
+    let mut seen = ordered::btree_map([(BTreeMap::new(), terms.len())]);
     for (index, term) in terms.iter().enumerate() {
         let at = path.index(index);
         let list = at.child("matchLabelExpressions");

@@ -5,6 +5,8 @@ mod defaults;
 
 use std::sync::{Arc, LazyLock};
 
+use ordered::StableSort;
+
 use crate::Result;
 use crate::field_spec::{self, FieldSpec};
 use crate::fields::Fields;
@@ -64,9 +66,9 @@ impl Config {
     fn sorted(mut self) -> Config {
         let order = Order::default();
         for (_, specs) in self.lists() {
-            specs.sort_by_cached_key(|spec| order.key(&spec.gvk));
+            specs.stable_sort_by_cached_key(|spec| order.key(&spec.gvk));
         }
-        self.name_references.sort_by_cached_key(|(gvk, _)| order.key(gvk));
+        self.name_references.stable_sort_by_cached_key(|(gvk, _)| order.key(gvk));
         self
     }
 

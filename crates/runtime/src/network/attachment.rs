@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use apimachinery::quantity::Quantity;
 use cri::v1::PodSandboxConfig;
+use ordered::StableSort;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
@@ -143,7 +144,7 @@ impl Attachments {
         };
         let mut all: Vec<_> =
             std::fs::read_dir(&self.0).into_iter().flatten().flatten().filter_map(read).collect();
-        all.sort_by(|a, b| a.0.cmp(&b.0));
+        all.stable_sort_by(|a, b| a.0.cmp(&b.0));
         all
     }
 

@@ -6,6 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use ordered::StableSort;
 use serde_json::{Map, Value};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -142,7 +143,7 @@ pub fn addresses(result: &Value) -> Vec<IpAddr> {
     let before_0_3 = ["ip4", "ip6"].map(|family| &result[family]["ip"]);
     let parse = |text: &Value| Some(text.as_str()?.parse::<IpNet>().ok()?.addr());
     let mut all: Vec<IpAddr> = current.chain(before_0_3).filter_map(parse).collect();
-    all.sort_by_key(IpAddr::is_ipv6);
+    all.stable_sort_by_key(IpAddr::is_ipv6);
     all
 }
 

@@ -1,6 +1,7 @@
 //! A container's cgroup: its name under each driver, and its limits.
 
 use cri::v1::LinuxContainerResources;
+use ordered::CollectOrdered;
 use serde_json::{Value, json};
 
 use crate::error::{Error, Result};
@@ -110,6 +111,6 @@ pub fn merge(old: &LinuxContainerResources, update: LinuxContainerResources) -> 
         cpuset_cpus: pick(update.cpuset_cpus, &old.cpuset_cpus),
         cpuset_mems: pick(update.cpuset_mems, &old.cpuset_mems),
         hugepage_limits: pick(update.hugepage_limits, &old.hugepage_limits),
-        unified: old.unified.clone().into_iter().chain(update.unified).collect(),
+        unified: old.unified.clone().into_iter().chain(update.unified).collect_map(),
     }
 }

@@ -4,6 +4,7 @@ use std::path::{Component, Path, PathBuf};
 
 use cri::v1::{self, MountPropagation};
 use nix::sys::statvfs::FsFlags;
+use ordered::StableSort;
 use serde::Serialize;
 
 use crate::error::{Error, Result};
@@ -127,7 +128,7 @@ pub fn arrange(mut mounts: Vec<Mount>, cdi: Vec<Mount>, privileged: bool, binds_
         mounts.retain(|other| other.destination != mount.destination);
         mounts.push(mount);
     }
-    mounts.sort_by_key(|mount| clean(&mount.destination).components().count());
+    mounts.stable_sort_by_key(|mount| clean(&mount.destination).components().count());
     let access = if privileged { "rw" } else { "ro" };
     let sys = match binds_sys {
         true => Mount::new("/sys", "bind", "/sys", "rbind,rro,nosuid,nodev,noexec"),

@@ -1,6 +1,7 @@
 //! The user and the groups of a container, from its security context and the image's files.
 
 use cri::v1;
+use ordered::StableSort;
 use serde::Serialize;
 
 use crate::error::{Error, Result};
@@ -21,7 +22,7 @@ pub struct User {
 impl User {
     pub fn add_groups(&mut self, gids: impl IntoIterator<Item = u32>) {
         self.additional_gids.extend(gids);
-        self.additional_gids.sort_unstable();
+        self.additional_gids.stable_sort();
         self.additional_gids.dedup();
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use ordered::CollectOrdered;
 use streaming::spdy::{Decoder, Encoder, Frame, Headers, REFUSED_STREAM};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::mpsc;
@@ -23,7 +24,7 @@ pub struct Acceptor {
 impl Acceptor {
     /// `None` once the client has disconnected.
     pub async fn next(&mut self) -> Option<(BTreeMap<String, String>, Channel)> {
-        self.streams.recv().await.map(|(headers, channel)| (headers.into_iter().collect(), channel))
+        self.streams.recv().await.map(|(headers, channel)| (headers.into_iter().collect_map(), channel))
     }
 }
 

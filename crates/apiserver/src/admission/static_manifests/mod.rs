@@ -16,6 +16,7 @@ use std::{
 use api::feature_gates::Gates;
 use jiff::Timestamp;
 use linux::inotify::FileWatch;
+use ordered::StableSort;
 use tree::Value;
 
 use self::parse::ManifestFile;
@@ -143,7 +144,7 @@ fn read_files(directory: &Path) -> Result<Vec<ManifestFile>, String> {
         let extension = path.extension().unwrap_or_default();
         ["yaml", "yml", "json"].iter().any(|known| extension.eq_ignore_ascii_case(known)) && !path.is_dir()
     });
-    paths.sort();
+    paths.stable_sort();
     let read = |path: PathBuf| {
         let bytes = std::fs::read(&path).map_err(|error| failed(&path, error))?;
         Ok(ManifestFile { path: path.display().to_string(), bytes })

@@ -10,6 +10,7 @@ use apimachinery::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
+use ordered::CollectOrdered;
 use serde::{Deserialize, Serialize};
 use tree::Value;
 
@@ -318,7 +319,7 @@ pub fn read(version: Version, mutating: bool, uid: &str, body: &[u8]) -> Result<
         patch_type: patch_type.unwrap_or_default(),
         status,
         warnings: response.warnings.into_iter().flatten().flatten().collect(),
-        audit_annotations: annotations.map(|(key, text)| (key, text.unwrap_or_default())).collect(),
+        audit_annotations: annotations.map(|(key, text)| (key, text.unwrap_or_default())).collect_map(),
     })
 }
 

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use apimachinery::field::ErrorBudget;
+use ordered::CollectOrdered;
 
 use super::{Rbac, RoleRef, Rule};
 use crate::authorization::{Attributes, Authorizer};
@@ -62,7 +63,7 @@ pub fn confirm_no_escalation(
     if missing.is_empty() {
         return Ok(());
     }
-    let lines: BTreeSet<String> = compact(missing).iter().map(Rule::to_string).collect();
+    let lines: BTreeSet<String> = compact(missing).iter().map(Rule::to_string).collect_set();
     let groups: Vec<String> = user.groups.iter().map(|g| format!("{g:?}")).collect();
     let mut message = format!(
         "user {:?} (groups=[{}]) is attempting to grant RBAC permissions not currently held:\n{}",

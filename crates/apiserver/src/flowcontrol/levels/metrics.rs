@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use exposition::Samples;
+use ordered::CollectOrdered;
 
 use super::{LevelState, Levels};
 use crate::metrics::Tally;
@@ -45,7 +46,7 @@ impl LevelState {
     /// The values of [`BY_SCHEMA`].
     fn by_schema(&self) -> BTreeMap<&str, [u32; 4]> {
         let seated = self.schemas.iter().map(|(name, it)| (&**name, [it.seats, it.requests, 0, 0]));
-        let mut all: BTreeMap<_, _> = seated.collect();
+        let mut all: BTreeMap<_, _> = seated.collect_map();
         for waiter in self.all_queues().flat_map(|queue| &queue.waiters) {
             let [.., seats, requests] = all.entry(&*waiter.schema).or_default();
             (*seats, *requests) = (*seats + waiter.width, *requests + 1);

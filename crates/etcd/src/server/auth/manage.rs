@@ -2,6 +2,7 @@
 //! unchanged since planning.
 
 use bytes::Bytes;
+use ordered::StableSort;
 use prost::Message as _;
 
 use super::rules::{ROOT, Rules};
@@ -155,7 +156,7 @@ pub fn plan(rules: &Rules, command: &Command) -> Result<Option<SettingsChange>, 
                 Some(old) => *old = permission,
                 None => {
                     new.key_permission.push(permission);
-                    new.key_permission.sort_by(|a, b| a.key.cmp(&b.key));
+                    new.key_permission.stable_sort_by(|a, b| a.key.cmp(&b.key));
                 }
             }
             draft.role(name, &new);

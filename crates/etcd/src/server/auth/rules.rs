@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use ordered::{CollectOrdered, StableSort};
 use prost::Message as _;
 
 use crate::kv::KeyRange;
@@ -51,9 +52,9 @@ impl Rules {
             .as_ref()
             .and_then(|state| AuthStatusResponse::decode(state.clone()).ok())
             .unwrap_or(AuthStatusResponse { auth_revision: 1, ..Default::default() });
-        let roles: BTreeMap<String, Role> = named(settings, ROLES).collect();
-        let users: BTreeMap<String, User> = named(settings, USERS).collect();
-        let grants = users.iter().map(|(name, user)| (name.clone(), Grants::new(user, &roles))).collect();
+        let roles: BTreeMap<String, Role> = named(settings, ROLES).collect_map();
+        let users: BTreeMap<String, User> = named(settings, USERS).collect_map();
+        let grants = users.iter().map(|(name, user)| (name.clone(), Grants::new(user, &roles))).collect_map();
         let alarms = named(settings, ALARMS).map(|(_, alarm)| alarm).collect();
         let settings = settings.clone();
         Rules { settings, state, enabled, revision: auth_revision, users, roles, grants, alarms }
@@ -158,7 +159,7 @@ struct Ranges(Vec<KeyRange>);
 impl FromIterator<KeyRange> for Ranges {
     fn from_iter<I: IntoIterator<Item = KeyRange>>(ranges: I) -> Self {
         let mut all: Vec<KeyRange> = ranges.into_iter().collect();
-        all.sort();
+        all.stable_sort();
         let mut joined: Vec<KeyRange> = Vec::new();
         for range in all {
             match joined.last_mut() {

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use apimachinery::gvk::GroupVersionKind;
+use ordered::CollectOrdered;
 use tree::{Map, Value, json};
 
 use crate::check::{items, text};
@@ -26,7 +27,8 @@ impl ExternalGroupVersion {
     /// Built from the version's `APIResourceList` and its OpenAPI v3 document.
     pub fn new(resources: &Value, mut document: Value) -> Self {
         let kinds = items(resources, "resources").iter();
-        let kinds = kinds.map(|one| (text(one, "name").to_owned(), text(one, "kind").to_owned())).collect();
+        let kinds =
+            kinds.map(|one| (text(one, "name").to_owned(), text(one, "kind").to_owned())).collect_map();
         let schemas = document.pointer_mut("/components/schemas").map(Value::take);
         Self { kinds, schemas: schemas.and_then(|all| all.as_object().cloned()).unwrap_or_default() }
     }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::labels::validate_label_name;
 use apimachinery::names;
+use ordered::CollectOrdered;
 use tree::Value;
 
 use super::options::Options;
@@ -189,8 +190,9 @@ pub fn match_label_keys(owner: &Value, path: &Path<'_>, errors: &mut ErrorList) 
     let keys: Vec<&str> = meta::texts(owner, "matchLabelKeys").collect();
     if let Some(selector) = present(owner, "labelSelector") {
         let labels = selector["matchLabels"].as_object();
-        let mut seen: BTreeSet<&str> = labels.into_iter().flatten().map(|(key, _)| key.as_str()).collect();
-        let last: BTreeMap<&str, usize> = keys.iter().copied().zip(0..).collect();
+        let mut seen: BTreeSet<&str> =
+            labels.into_iter().flatten().map(|(key, _)| key.as_str()).collect_set();
+        let last: BTreeMap<&str, usize> = keys.iter().copied().zip(0..).collect_map();
         for expression in items(selector, "matchExpressions") {
             let key = text(expression, "key");
             if let Some(&index) = last.get(key)
@@ -202,7 +204,7 @@ pub fn match_label_keys(owner: &Value, path: &Path<'_>, errors: &mut ErrorList) 
             seen.insert(key);
         }
     }
-    let others: BTreeSet<&str> = meta::texts(owner, "mismatchLabelKeys").collect();
+    let others: BTreeSet<&str> = meta::texts(owner, "mismatchLabelKeys").collect_set();
     let at = path.child("matchLabelKeys");
     for (index, key) in keys.iter().enumerate().filter(|(_, key)| others.contains(*key)) {
         let why = "exists in both matchLabelKeys and mismatchLabelKeys";
@@ -235,7 +237,7 @@ fn match_label_keys_of_old(owner: &Value, path: &Path<'_>, errors: &mut ErrorLis
 pub fn spread(list: &[Value], options: Options, path: &Path<'_>, errors: &mut ErrorList) {
     const ACTIONS: [&str; 2] = ["DoNotSchedule", "ScheduleAnyway"];
     let pair = |constraint| (text(constraint, "topologyKey"), text(constraint, "whenUnsatisfiable"));
-    let last: BTreeMap<(&str, &str), usize> = list.iter().map(pair).zip(0..).collect();
+    let last: BTreeMap<(&str, &str), usize> = list.iter().map(pair).zip(0..).collect_map();
     for (index, constraint) in list.iter().enumerate() {
         let at = path.index(index);
         let skew = int(constraint, "maxSkew").unwrap_or(0);

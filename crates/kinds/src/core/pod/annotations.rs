@@ -1,6 +1,7 @@
 //! Validates the well-known annotations of pods and templates, most of which predate equivalent fields.
 
 use apimachinery::field::{Error, ErrorList, Path};
+use ordered::CollectOrdered;
 use tree::{Value, json};
 
 use super::options::Options;
@@ -195,7 +196,7 @@ pub fn fill_app_armor(pod: &mut Value) {
     // Only once per name: a duplicate container is rejected later.
     let mut profiles: std::collections::BTreeMap<String, String> = prefixed(&pod["metadata"], APP_ARMOR)
         .map(|(_, name, profile)| (name.to_owned(), profile.to_owned()))
-        .collect();
+        .collect_map();
     let whole = pod.pointer("/spec/securityContext/appArmorProfile").filter(|p| !p.is_null()).cloned();
     for list in ["initContainers", "containers", "ephemeralContainers"] {
         let containers = pod["spec"].get_mut(list).and_then(Value::as_array_mut);

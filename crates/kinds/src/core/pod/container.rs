@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names;
+use ordered::CollectOrdered;
 use tree::Value;
 
 use super::mounts::{Volumes, devices, mounts};
@@ -53,7 +54,7 @@ pub fn init_containers(
     path: &Path<'_>,
     errors: &mut ErrorList,
 ) {
-    let mut seen: BTreeSet<&str> = regular.iter().map(|container| text(container, "name")).collect();
+    let mut seen: BTreeSet<&str> = regular.iter().map(|container| text(container, "name")).collect_set();
     for (index, container) in list.iter().enumerate() {
         let at = path.index(index);
         common(container, pod, &at, errors);
@@ -102,7 +103,7 @@ pub fn ephemeral_containers(spec: &Value, pod: &Pod<'_>, path: &Path<'_>, errors
     let others: BTreeSet<&str> = ["containers", "initContainers"]
         .into_iter()
         .flat_map(|list| items(spec, list).iter().map(|container| text(container, "name")))
-        .collect();
+        .collect_set();
     let mut seen = others.clone();
     for (index, container) in items(spec, "ephemeralContainers").iter().enumerate() {
         let at = path.index(index);

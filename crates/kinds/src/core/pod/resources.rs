@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::quantity::Quantity;
+use ordered::CollectOrdered;
 use tree::Value;
 
 use super::visit;
@@ -179,7 +180,7 @@ pub fn aggregate(spec: &Value, list: &str) -> Amounts {
     let of = |container: &Value| -> Amounts {
         let all = entries(&container["resources"], list);
         all.filter_map(|(name, amount)| Some((name.to_string(), Quantity::from_value(amount).ok()?)))
-            .collect()
+            .collect_map()
     };
     let first =
         items(spec, "initContainers").iter().map(|it| (of(it), text(it, "restartPolicy") == "Always"));

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::ip;
 use apimachinery::quantity::Quantity;
+use ordered::CollectOrdered;
 use tree::{List, Value, json};
 
 use super::{annotations, security, update};
@@ -175,7 +176,7 @@ fn transitions(
 ) {
     let at = path.child(list);
     let running = items(after, list).iter().filter(|now| present(&now["state"], "terminated").is_none());
-    let running: BTreeSet<&str> = running.map(|now| text(now, "name")).collect();
+    let running: BTreeSet<&str> = running.map(|now| text(now, "name")).collect_set();
     for (index, was) in items(before, list).iter().enumerate() {
         let Some(ended) = present(&was["state"], "terminated") else { continue };
         let name = text(was, "name");
@@ -351,7 +352,7 @@ fn extended_requests<'a>(claim: &'a Value, containers: &Lookup<'_>) -> BTreeSet<
         })
     };
     let mappings = items(claim, "requestMappings").iter().filter(is_used);
-    mappings.map(|mapping| (text(mapping, "containerName"), text(mapping, "requestName"))).collect()
+    mappings.map(|mapping| (text(mapping, "containerName"), text(mapping, "requestName"))).collect_set()
 }
 
 fn asked_for(container: &Value, name: &str) -> (bool, &'static str) {

@@ -6,6 +6,7 @@ use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::ip;
 use apimachinery::labels;
 use apimachinery::names;
+use ordered::CollectOrdered;
 use tree::{Value, json};
 
 use super::container::{self, Pod};
@@ -110,7 +111,7 @@ fn spec(spec: &Value, metadata: Option<&Value>, options: Options, path: &Path<'_
         grace,
         os: present(spec, "os").map(|os| text(os, "name")),
         restart_policy: text(spec, "restartPolicy"),
-        claims: claims.iter().map(|claim| text(claim, "name")).filter(|name| !name.is_empty()).collect(),
+        claims: claims.iter().map(|claim| text(claim, "name")).filter(|name| !name.is_empty()).collect_set(),
         host_users: spec.get("hostUsers").and_then(Value::as_bool) != Some(false),
         options,
     };

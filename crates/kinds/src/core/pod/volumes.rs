@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names;
 use apimachinery::quantity::Quantity;
+use ordered::CollectOrdered;
 use tree::Value;
 
 use super::env::{field_selector, resource_selector};
@@ -66,7 +67,7 @@ pub fn volumes<'a>(
         .iter()
         .filter(|volume| !pod.is_empty() && present(volume, "ephemeral").is_some())
         .map(|volume| format!("{pod}-{}", text(volume, "name")))
-        .collect();
+        .collect_set();
     for (index, volume) in list.iter().enumerate() {
         let at = path.index(index);
         let before = errors.found();

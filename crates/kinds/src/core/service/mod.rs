@@ -8,6 +8,7 @@ use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::ip;
 use apimachinery::labels;
 use apimachinery::names;
+use ordered::CollectOrdered;
 use tree::{Value, json};
 
 use crate::check::{
@@ -85,7 +86,7 @@ fn drop_what_its_type_has_not(new: &mut Value, old: &Value) {
     let on_nodes = |spec: &Value| matches!(text(spec, "type"), "NodePort" | "LoadBalancer");
     let ports = |spec: &Value| -> BTreeSet<i64> {
         let all = items(spec, "ports").iter().filter_map(|port| int(port, "nodePort"));
-        all.filter(|port| *port != 0).collect()
+        all.filter(|port| *port != 0).collect_set()
     };
     if on_nodes(before) && !on_nodes(spec) && ports(before).is_superset(&ports(spec)) {
         let list = spec.get_mut("ports").and_then(Value::as_array_mut);

@@ -1,5 +1,6 @@
 //! Handles the frames that the monitor receives.
 
+use ordered::CollectOrdered;
 use tokio::time::Instant;
 
 use super::{Monitor, Role};
@@ -44,7 +45,7 @@ impl Monitor {
                 let hello = Hello {
                     version: protocol::VERSION,
                     pid: std::process::id(),
-                    containers: containers.map(|process| process.launch.id.clone()).collect(),
+                    containers: containers.map(|process| process.launch.id.clone()).collect_set(),
                     exits: self.unsaved_exits.clone(),
                 };
                 self.set_role(key, Role::Watcher);

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use apimachinery::{schema::Resource, status::Status};
 use bytes::Bytes;
+use ordered::StableSort;
 use tree::{Value, json};
 
 use super::node_ports;
@@ -41,7 +42,7 @@ pub fn ranges(server: &ApiServer) -> Vec<Cidr> {
 /// `configured` is used until the default exists.
 fn usable<'a>(stored: impl Iterator<Item = &'a Value>, configured: &[Cidr]) -> Vec<Cidr> {
     let mut stored: Vec<&Value> = stored.collect();
-    stored.sort_by_key(|object| (meta::name(object) != DEFAULT, meta::name(object).to_owned()));
+    stored.stable_sort_by_key(|object| (meta::name(object) != DEFAULT, meta::name(object).to_owned()));
     let mut ranges = match stored.first() {
         Some(first) if meta::name(first) == DEFAULT => Vec::new(),
         _ => configured.to_vec(),

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, net::IpAddr, str::FromStr, sync::Arc};
 
 use etcd::KeyValue;
 use exposition::Samples;
+use ordered::{CollectOrdered, StableSort};
 
 use super::{addresses, node_ports};
 use crate::allocator::Cidr;
@@ -35,13 +36,13 @@ pub fn write(server: &ApiServer, out: &mut String) {
 fn write_addresses(server: &ApiServer, out: &mut String) {
     let Some((resource, _)) = addresses::resources() else { return };
     let mut listed: Vec<_> = names::<IpAddr>(&server.storage.all(resource, "")).collect();
-    listed.sort_unstable();
+    listed.stable_sort();
     let within = |range: Cidr| {
         let rest = &listed[listed.partition_point(|address| *address < range.0.addr())..];
         (range, rest.partition_point(|address| range.contains(address)))
     };
     // Two ServiceCIDRs may have the same range.
-    let held: BTreeMap<Cidr, usize> = addresses::ranges(server).into_iter().map(within).collect();
+    let held: BTreeMap<Cidr, usize> = addresses::ranges(server).into_iter().map(within).collect_map();
     let name = "kube_apiserver_clusterip_allocator_allocated_ips";
     let mut family = Samples::gauge(out, name, "Number of allocated cluster IPs, by CIDR.");
     for (range, count) in &held {

@@ -12,6 +12,7 @@ use std::{
 use apimachinery::status::Status;
 use bytes::Bytes;
 use etcd::{KeyValue, Put, Range};
+use ordered::CollectOrdered;
 use tree::Value;
 
 use crate::allocator::held_ports;
@@ -53,7 +54,7 @@ pub(super) fn listed(server: &ApiServer) -> Result<Vec<Arc<KeyValue>>, Status> {
 
 /// The keys that no Service holds, and those that are missing.
 fn plan(mut listed: Vec<Arc<KeyValue>>, services: &[Value]) -> (Vec<Arc<KeyValue>>, BTreeSet<Bytes>) {
-    let mut held: BTreeSet<Bytes> = services.iter().flat_map(held_ports).map(key).collect();
+    let mut held: BTreeSet<Bytes> = services.iter().flat_map(held_ports).map(key).collect_set();
     listed.retain(|kv| !held.remove(&kv.key));
     (listed, held)
 }

@@ -13,6 +13,7 @@ use etcd::{KeyRange, Store, Watch, WatchStream};
 use futures::{FutureExt as _, stream::StreamExt as _};
 use http::Method;
 use jiff::{SignedDuration, Timestamp};
+use ordered::CollectOrdered;
 use tokio::sync::Notify;
 use tree::{Value, json};
 
@@ -49,9 +50,12 @@ pub enum Repair {
 
 /// Plans the repairs. `stored` has all IPAddresses, and `ranges` the CIDRs of all ServiceCIDRs, ready or not.
 pub fn plan(services: &[Value], stored: &[Value], ranges: &[Cidr], now: Timestamp) -> Vec<Repair> {
-    let by_name: BTreeMap<&str, &Value> = stored.iter().map(|object| (meta::name(object), object)).collect();
-    let by_key: BTreeMap<(&str, &str), &Value> =
-        services.iter().map(|service| ((meta::namespace(service), meta::name(service)), service)).collect();
+    let by_name: BTreeMap<&str, &Value> =
+        stored.iter().map(|object| (meta::name(object), object)).collect_map();
+    let by_key: BTreeMap<(&str, &str), &Value> = services
+        .iter()
+        .map(|service| ((meta::namespace(service), meta::name(service)), service))
+        .collect_map();
     let mut repairs = Vec::new();
     for service in services {
         for address in held_addresses(service) {
@@ -90,7 +94,7 @@ pub fn plan(services: &[Value], stored: &[Value], ranges: &[Cidr], now: Timestam
         Repair::Recreate { desired, .. } => Some(meta::name(desired).to_owned()),
         _ => None,
     });
-    let recreated: BTreeSet<String> = recreated.collect();
+    let recreated: BTreeSet<String> = recreated.collect_set();
     for object in stored.iter().filter(|object| is_managed(object)) {
         let parent = &object["spec"]["parentRef"];
         let text = |key: &str| parent[key].as_str().unwrap_or_default();
