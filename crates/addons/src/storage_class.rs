@@ -18,7 +18,7 @@ fn class() -> StorageClass {
     StorageClass {
         metadata: ObjectMeta {
             name: Some("local-path".into()),
-            annotations: Some([(DEFAULT.to_owned(), "true".to_owned())].into()),
+            annotations: Some(ordered::btree_map([(DEFAULT.to_owned(), "true".to_owned())])),
             ..ObjectMeta::default()
         },
         provisioner: PROVISIONER.into(),

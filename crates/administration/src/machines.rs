@@ -73,7 +73,7 @@ pub async fn list(call: &Call) -> Result<Value> {
     for (key, servers) in &mut differing_settings {
         servers.values_mut().flatten().for_each(|value| *value = hide_secret(key, value));
     }
-    let nodes = std::collections::BTreeMap::from_iter(nodes.iter().map(|it| (it.metadata.name.as_ref(), it)));
+    let nodes = ordered::btree_map(nodes.iter().map(|it| (it.metadata.name.as_ref(), it)));
     let items = machines.iter().map(|machine| {
         let member = members.iter().find(|member| member.name == machine.name);
         let node = nodes.get(&Some(&machine.name)).copied();

@@ -194,7 +194,7 @@ impl Cluster {
     ) -> Result<BTreeSet<String>> {
         let versions = || {
             let leases = self.list::<Lease>("kube-node-lease", &ListParams::default())?.into_iter();
-            anyhow::Ok(BTreeMap::from_iter(leases.map(|it| (it.metadata.name, it.metadata.resource_version))))
+            anyhow::Ok(ordered::btree_map(leases.map(|it| (it.metadata.name, it.metadata.resource_version))))
         };
         let (first, begin, mut alive) = (versions()?, Instant::now(), BTreeSet::new());
         while timeouts.iter().any(|(node, timeout)| !alive.contains(node) && begin.elapsed() < *timeout) {

@@ -1,6 +1,6 @@
 //! `corten backup create`: the objects first, then the volumes that they name, then the manifest.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -12,6 +12,7 @@ use backup::plan::Objects;
 use backup::{Backup, Repository, Writer};
 use client::ListParams;
 use machine::service::Service;
+use ordered::CollectOrdered;
 use settings::{Directory, Settings};
 
 use super::cluster::{Cluster, kubelet_address};
@@ -43,7 +44,7 @@ pub fn create(
     let (staging, files, objects) = stage_between_moves(&cluster)?;
     let (coverage, kubelets) = {
         let address = |node: &Node| Some((node.metadata.name.clone()?, kubelet_address(node)?));
-        (objects.coverage(), objects.nodes.iter().filter_map(address).collect())
+        (objects.coverage(), objects.nodes.iter().filter_map(address).collect_map())
     };
     drop(objects);
     let mut copied = volumes::copy(&cluster, &mut writer, coverage.volumes, options.freeze_timeout)?;
@@ -71,7 +72,7 @@ pub fn create(
 /// Whether a volume has been replaced by one of the same name, as a move does.
 fn has_moved(before: &Objects, after: &Objects) -> bool {
     let uids = |objects: &Objects| {
-        BTreeMap::from_iter(
+        ordered::btree_map(
             objects.volumes.iter().map(|it| (it.metadata.name.clone(), it.metadata.uid.clone())),
         )
     };

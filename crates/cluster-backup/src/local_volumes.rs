@@ -10,6 +10,7 @@ use futures::stream::FuturesUnordered;
 use kinds::volume_binding::{PROVISIONED_BY, annotation, capacity, reachable_from};
 use kubelet::local_path::PROVISIONER;
 use kubelet::local_path::usage::Usage;
+use ordered::StableSort;
 use serde::Serialize;
 
 /// Longer than a kubelet walks a volume.
@@ -107,7 +108,7 @@ pub async fn list(client: &Client) -> Result<Vec<LocalVolume>> {
         let detached = describe(&volume, &nodes).filter(|it| found.iter().all(|other| other.name != it.name));
         found.extend(detached.map(|it| LocalVolume { state: State::Moving, ..it }));
     }
-    found.sort_by(|a, b| (&a.claim, &a.name).cmp(&(&b.claim, &b.name)));
+    found.stable_sort_by(|a, b| (&a.claim, &a.name).cmp(&(&b.claim, &b.name)));
     Ok(found)
 }
 

@@ -3,7 +3,7 @@
 //!
 //! **Invariant.** An object or a volume that exists stays as it is. So a restore that was cut off can be run again.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +20,7 @@ use etcd::bbolt::{Contents, Restore};
 use etcd::disk::{RealDisk, read_only};
 use history::namespace_plan::{self as plan, RESTORED_FROM, built_in_kind, items, name, text};
 use machine::encryption_file;
+use ordered::CollectOrdered;
 use process::world::World;
 use settings::Directory;
 use sha2::{Digest as _, Sha256};
@@ -113,13 +114,13 @@ fn has_namespace(selected: &[&Value]) -> bool {
 pub type NamespaceContents = BTreeMap<String, String>;
 
 fn contents(selected: &[&Value], manifest: &Manifest) -> NamespaceContents {
-    let volumes = BTreeSet::from_iter(manifest.volumes.iter().map(|volume| volume.name.as_str()));
+    let volumes = ordered::btree_set(manifest.volumes.iter().map(|volume| volume.name.as_str()));
     let is_listed = |object: &&&Value| match built_in_kind(object) {
         "PersistentVolumeClaim" => volumes.contains(text(object, "/spec/volumeName")),
         kind => kind == "Secret",
     };
     let entry = |object: &&Value| (plan::key(object), text(object, "/metadata/uid").to_owned());
-    selected.iter().filter(is_listed).map(entry).collect()
+    selected.iter().filter(is_listed).map(entry).collect_map()
 }
 
 /// The first of these backups from which the namespace can be restored. The caller runs one search at a time.
@@ -157,7 +158,7 @@ pub fn restore_namespace(
         .context("reading the backup's objects")?;
     let mut selected = plan::select(&all, namespace);
     ensure!(has_namespace(&selected), "backup {} has no namespace {namespace:?}", backup.short_id());
-    let only = BTreeSet::from_iter(only.iter().map(String::as_str));
+    let only = ordered::btree_set(only.iter().map(String::as_str));
     selected.retain(|object| {
         let kind = built_in_kind(object);
         let is_named = || only.contains(kind) || only.contains(plan::key(object).as_str());

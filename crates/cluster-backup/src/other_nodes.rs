@@ -12,6 +12,7 @@ use api::core::v1::Node;
 use backup::manifest::{Manifest, Volume};
 use backup::{Agent, Backup, Host as _, Reader};
 use network::policy::CONTROL_PLANE_LABEL;
+use ordered::CollectOrdered;
 
 use super::cluster::{Cluster, wait_until};
 use super::relocation::{Relocation, fill_draft};
@@ -30,7 +31,7 @@ pub fn running_nodes(manifest: &Manifest) -> BTreeSet<String> {
     std::thread::scope(|scope| {
         let probes =
             manifest.kubelets.iter().map(|(node, at)| scope.spawn(move || accepts(at).then(|| node.clone())));
-        Vec::from_iter(probes).into_iter().filter_map(|probe| probe.join().ok()?).collect()
+        Vec::from_iter(probes).into_iter().filter_map(|probe| probe.join().ok()?).collect_set()
     })
 }
 
@@ -77,7 +78,7 @@ impl OtherNodes<'_> {
         let workers = by_node.keys().filter(|name| objects.node(name).is_some_and(|node| !is_server(node)));
         let factor = |name| if running.contains(name) { RUNNING_NODE_FACTOR } else { 1 };
         let timeouts =
-            BTreeMap::from_iter(workers.map(|name| (name.clone(), timeout.saturating_mul(factor(name)))));
+            ordered::btree_map(workers.map(|name| (name.clone(), timeout.saturating_mul(factor(name)))));
         if !timeouts.is_empty() {
             println!("waiting for these workers: {}", Vec::from_iter(timeouts.keys().cloned()).join(", "));
         }

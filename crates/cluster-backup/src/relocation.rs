@@ -12,7 +12,6 @@
 //! **Invariant.** Each write of the state requires the version that its command last saw, and each phase begins with
 //! one. So of two commands for one move, only the last to write goes on.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -338,7 +337,7 @@ impl Relocation {
             })?;
         }
         let claims =
-            BTreeSet::from_iter(self.volumes.iter().filter_map(|it| it.claim.as_ref()?.split_once('/')));
+            ordered::btree_set(self.volumes.iter().filter_map(|it| it.claim.as_ref()?.split_once('/')));
         claims.into_iter().try_for_each(|(namespace, name)| {
             wait_until(&format!("claim {namespace}/{name} is bound again"), TIMEOUT, || {
                 let claim = cluster.get::<PersistentVolumeClaim>(namespace, name)?;

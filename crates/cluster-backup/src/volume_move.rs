@@ -2,7 +2,6 @@
 //!
 //! **Invariant.** The source is deleted only after the copy is verified and its PersistentVolume exists.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -235,7 +234,8 @@ impl<'a> VolumeMove<'a> {
             Err(error) => error,
         };
         println!("waiting to see whether {node} is still running");
-        let alive = cluster.wait_for_heartbeats(&BTreeMap::from([(node.to_owned(), HEARTBEAT_TIMEOUT)]))?;
+        let alive =
+            cluster.wait_for_heartbeats(&ordered::btree_map([(node.to_owned(), HEARTBEAT_TIMEOUT)]))?;
         ensure!(!alive.contains(node), "node {node} is still running, and its data is newer ({error:#})");
         cluster.mark_unreachable(node)
     }

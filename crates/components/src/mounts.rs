@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use linux::mount::{self, Bind, Mount, Propagation};
+use ordered::StableSort;
 
 /// How long an unmount may take. That of a network file system waits for its server.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -111,7 +112,7 @@ pub fn remove_self_bind(root: &Path) -> Result<()> {
 pub fn unmount_or_detach(targets: &[PathBuf]) -> Result<()> {
     let tree = |top: &Path| Vec::from_iter(targets.iter().filter(|path| path.starts_with(top)).cloned());
     let mut tops = outermost(targets);
-    tops.sort();
+    tops.stable_sort();
     tops.dedup();
     in_parallel(tops.iter().map(|top| tree(top)), |tree| mount::unmount_all(&tree));
 

@@ -1,6 +1,5 @@
 //! The checks and edits that every imported cluster gets, whichever distribution it comes from.
 
-use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::Duration;
@@ -89,7 +88,7 @@ fn check_cidrs(objects: &Objects, draft: &mut Draft) {
 pub fn add_server_names(names: Vec<String>, objects: &Objects, draft: &mut Draft) {
     let own = draft.config.get("node-name").unwrap_or_default().to_owned();
     let domain = draft.config.get("cluster-domain").unwrap_or("cluster.local");
-    let mut known = BTreeSet::from_iter(pki::layout::service_names(domain));
+    let mut known = ordered::btree_set(pki::layout::service_names(domain));
     known.extend(["localhost", "127.0.0.1", "::1", "0.0.0.0", &own].map(str::to_owned));
     known.insert(text(&objects.get("services/specs/default/kubernetes")["spec"]["clusterIP"]).to_owned());
     for node in objects.below("minions/") {

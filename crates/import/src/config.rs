@@ -1,6 +1,7 @@
 //! The configuration file that an import writes.
 
 use components::component_args::split;
+use ordered::StableSort;
 use settings::config_file;
 
 /// One value of a key.
@@ -99,7 +100,7 @@ impl Config {
     pub fn render(&self, source: &str) -> String {
         let mut text = format!("# Written by corten import {source}.\n");
         let mut sorted = Vec::from_iter(&self.items);
-        sorted.sort_by_key(|item| &item.key);
+        sorted.stable_sort_by_key(|item| &item.key);
         for group in sorted.chunk_by(|one, other| one.key == other.key) {
             let comment = |is_left_out: bool| if is_left_out { "# " } else { "" };
             let quoted = |item: &Item| serde_json::Value::from(item.value.as_str()).to_string();

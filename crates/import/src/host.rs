@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
 use machine::service::{Manager, units};
+use ordered::CollectOrdered;
 
 pub const KUBELET_DIR: &str = "/var/lib/kubelet";
 
@@ -80,7 +81,7 @@ pub fn read_variables(file: &Path) -> Result<Variables> {
         (_, value) if value.starts_with(['"', '\'']) => parse_variables(line).next(),
         (name, value) => Some((name.to_owned(), value.to_owned())),
     };
-    Ok(text.lines().filter_map(read).collect())
+    Ok(text.lines().filter_map(read).collect_map())
 }
 
 /// Keeps a service from starting at boot.

@@ -8,6 +8,7 @@ use anyhow::{Context, Result};
 use image_store::{BlobImage, Digest, Reference};
 use kubelet::config::Verification;
 use machine::container_runtime::builtin;
+use ordered::CollectOrdered;
 use serde_json::json;
 use settings::options::ContainerRuntime;
 use settings::{Directory, Settings};
@@ -32,7 +33,7 @@ fn tags(names: &[String]) -> impl Iterator<Item = &String> {
 
 /// Whether a kubelet has pulled it under all of its tags. Only such a pull adds the repository with the digest.
 fn is_pulled(names: &[String], pinned: &BTreeSet<String>) -> bool {
-    let repositories = BTreeSet::from_iter(names.iter().filter_map(|name| Some(name.split_once('@')?.0)));
+    let repositories = ordered::btree_set(names.iter().filter_map(|name| Some(name.split_once('@')?.0)));
     names.iter().all(|name| !pinned.contains(name))
         && tags(names).all(|tag| tag.rsplit_once(':').is_some_and(|(name, _)| repositories.contains(name)))
 }
@@ -51,7 +52,7 @@ fn field(root: &Path, bucket: &str, name: &str) -> Result<BTreeMap<String, Strin
     let file = etcd::disk::read_only(&root.join(METADATA))?;
     let values = etcd::bbolt::find_values(file, &["v1", "k8s.io", "images", "*", bucket, name])?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    Ok(values.iter().map(|(image, value)| (text(image), text(value))).collect())
+    Ok(values.iter().map(|(image, value)| (text(image), text(value))).collect_map())
 }
 
 /// The names of each image, by the digest and the media type of its index or manifest.
@@ -80,7 +81,7 @@ impl Images {
             ));
             Default::default()
         });
-        let obsolete = BTreeSet::from_iter(obsolete.iter().filter_map(|name| normalize(name)));
+        let obsolete = ordered::btree_set(obsolete.iter().filter_map(|name| normalize(name)));
         let (mut images, mut incomplete) = (Vec::new(), Vec::new());
         for ((digest, media_type), names) in listed {
             if is_obsolete(&names, &obsolete) {
@@ -92,7 +93,7 @@ impl Images {
             }
         }
         report.differs_for("containerd lacks parts of these images, so they are pulled again", incomplete);
-        Images { all: images, pinned: pinned.keys().filter_map(|name| normalize(name)).collect() }
+        Images { all: images, pinned: pinned.keys().filter_map(|name| normalize(name)).collect_set() }
     }
 
     pub fn count(&self) -> usize {
@@ -104,7 +105,7 @@ impl Images {
         let layers = self.all.iter().flat_map(|(image, _)| &image.layers);
         let size =
             |media_type: &str, size: u64| if media_type.ends_with("tar") { size } else { size * EXPANSION };
-        BTreeMap::from_iter(layers.map(|it| (it.digest, size(&it.media_type, it.size)))).values().sum()
+        ordered::btree_map(layers.map(|it| (it.digest, size(&it.media_type, it.size)))).values().sum()
     }
 
     pub async fn copy(self, directory: &Directory, settings: &Settings) -> Result<()> {

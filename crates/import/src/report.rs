@@ -22,7 +22,7 @@ impl Report {
 
     /// Adds a difference that concerns these things, if there are any.
     pub(crate) fn differs_for(&mut self, text: &str, things: impl IntoIterator<Item = impl Display>) {
-        let things = std::collections::BTreeSet::from_iter(things.into_iter().map(|it| it.to_string()));
+        let things = ordered::btree_set(things.into_iter().map(|it| it.to_string()));
         if !things.is_empty() {
             self.differs(format!("{text}: {}", Vec::from_iter(things).join(", ")));
         }

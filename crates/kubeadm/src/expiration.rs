@@ -6,6 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use kubeconfig::render::sec1;
+use ordered::StableSort;
 use pki::issue::Subject;
 use pki::plan::parse_certificate;
 use serde_json::Value;
@@ -99,7 +100,7 @@ fn entries(host: &Host) -> Vec<Entry> {
         KUBECONFIGS.map(|name| Entry { name: name.to_owned(), path: kubeconfig_path(name), issuer: "ca" });
     let all = LEAVES.iter().map(|(file, issuer)| in_pki(file, issuer.name)).chain(kubeconfigs);
     let mut present: Vec<Entry> = all.filter(|entry| host.path(&entry.file()).exists()).collect();
-    present.sort_by(|a, b| a.name.cmp(&b.name));
+    present.stable_sort_by(|a, b| a.name.cmp(&b.name));
     present
 }
 

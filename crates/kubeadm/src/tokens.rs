@@ -5,6 +5,7 @@ use api::core::v1::Secret;
 use api::meta::v1::DeleteOptions;
 use client::{Client, ListParams};
 use jiff::{SignedDuration, Timestamp};
+use ordered::CollectOrdered;
 use settings::join_token::{self, JoinToken};
 
 use crate::expiration::time_left;
@@ -48,7 +49,7 @@ pub fn join_command(server: &str, token: &JoinToken, authority: &str) -> Result<
 fn row(secret: &Secret, now: Timestamp) -> String {
     let data =
         secret.data.iter().flatten().map(|(key, value)| (key.as_str(), String::from_utf8_lossy(&value.0)));
-    let data: std::collections::BTreeMap<_, _> = data.collect();
+    let data: std::collections::BTreeMap<_, _> = data.collect_map();
     let field = |key: &str| data.get(key).map_or("", |value| value.as_ref());
     let or_none = |text: &str| if text.is_empty() { "<none>".to_owned() } else { text.to_owned() };
     let (ttl, expires) = match field("expiration").parse::<Timestamp>() {

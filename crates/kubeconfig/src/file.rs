@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use apimachinery::codec::yaml;
+use ordered::CollectOrdered;
 use tree::Value;
 
 use crate::replace::{FileLock, replace};
@@ -78,7 +79,7 @@ fn has_more_than(text: &str, document: &Value) -> bool {
         text.lines()
             .map(|line| line.trim_matches([' ', '-', '\u{feff}']))
             .filter(|line| !line.is_empty())
-            .collect()
+            .collect_set()
     }
     !lines(text).is_subset(&lines(&yaml::to_string(document)))
 }

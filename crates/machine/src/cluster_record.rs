@@ -10,6 +10,7 @@ use api::core::v1::{ConfigMap, Node};
 use apiserver::authentication::records::USER;
 use components::datastore::{self, decode_object, objects};
 use etcd::{Put, Store};
+use ordered::CollectOrdered;
 use process::world::World;
 use serde::{Deserialize, Serialize};
 use settings::data_dir::learned::Learned;
@@ -68,7 +69,10 @@ impl ClusterRecord {
                 .iter()
                 .map(|kv| String::from_utf8_lossy(&kv.key[prefix.len()..]).into_owned())
                 .collect(),
-            added_keys: secrets.iter().filter_map(|kv| crate::encryption_keys::name_in(&kv.value)).collect(),
+            added_keys: secrets
+                .iter()
+                .filter_map(|kv| crate::encryption_keys::name_in(&kv.value))
+                .collect_set(),
             is_encrypted: secrets.iter().any(|kv| kv.value.starts_with(b"k8s:enc:")),
             ..record
         })

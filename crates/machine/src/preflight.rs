@@ -1,6 +1,5 @@
 //! The preflight check: the programs that a cluster needs, and how to install missing ones.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
@@ -88,7 +87,7 @@ pub fn install_command(manager: Option<PackageManager>, programs: &[&'static str
         Some(PackageManager::Pacman) => "sudo pacman -S --needed",
         None => "install your distribution's packages for",
     };
-    let packages = BTreeSet::from_iter(programs.iter().map(|program| package(manager, program)));
+    let packages = ordered::btree_set(programs.iter().map(|program| package(manager, program)));
     format!("{command} {}", Vec::from_iter(packages).join(" "))
 }
 

@@ -19,7 +19,7 @@ pub async fn publish(directory: &Directory, config: &JoinedNodesConfig, client: 
     let ca = process::text::read(&directory.authority())?;
     for (namespace, name, key, text) in config_maps(config, &ca)? {
         let mut object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
-        object["data"] = tree::to_value(std::collections::BTreeMap::from([(key, text)]))?;
+        object["data"] = tree::to_value(ordered::btree_map([(key, text)]))?;
         // kubeadm's ConfigMaps stay as they are if the user or kubeadm has written them.
         let patch = Patch::Apply { object, field_manager: "corten".to_owned(), force: name == NODE_SETTINGS };
         match client.patch::<ConfigMap>(namespace, name, &patch).await {

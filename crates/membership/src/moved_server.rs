@@ -15,6 +15,7 @@ use machine::certificates::{API_SERVER_NAME, worker};
 use machine::configs::membership::MemberConfig;
 use node_link::address_conflicts::internal_ips;
 use node_link::{discovery, failover};
+use ordered::CollectOrdered;
 use process::world::World;
 use replication::peer_tls::PeerTls;
 use settings::data_dir::known_servers::KnownServers;
@@ -78,7 +79,7 @@ async fn silent_kubelets(client: &Client, first: &mut Option<Leases>) -> Result<
         client.dynamic(&Lease::gvr()).list_metadata("kube-node-lease", &all).await?.items.into_iter();
     let leases: Leases = leases
         .map(|lease| (lease.metadata.name.unwrap_or_default(), lease.metadata.resource_version))
-        .collect();
+        .collect_map();
     let first = first.get_or_insert_with(|| leases.clone());
     let mut silent = node_approver::workers(client).await?;
     silent.retain(|name| leases.get(name) == first.get(name));

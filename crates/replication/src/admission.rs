@@ -13,6 +13,7 @@ use machine::certificates::succession::{CROSS_CERTIFICATES, RETIRED_CAS};
 use machine::configs::membership::AdmissionConfig;
 use machine::{encryption_keys, snapshots};
 use node_link::address_conflicts;
+use ordered::CollectOrdered;
 use process::world::World;
 use serde::{Deserialize, Serialize};
 use settings::data_dir::learned::Learned;
@@ -248,12 +249,18 @@ impl Admission {
         let names = &SHARED_FILES[..if is_witness { 2 } else { SHARED_FILES.len() }];
         let rotated =
             ROTATED_FILES.iter().filter(|name| !is_witness && self.directory.pki().join(name).exists());
-        let read =
-            |name: &&str| Ok(((*name).to_owned(), process::text::read(&self.directory.pki().join(name))?));
+        let read = |name: &&str| {
+            anyhow::Ok(((*name).to_owned(), process::text::read(&self.directory.pki().join(name))?))
+        };
         Ok(serde_json::to_string(&JoinResponse {
             cluster_id: self.store.status().cluster_id,
-            members: self.store.members().into_iter().map(|member| (member.id, member.peer_urls)).collect(),
-            files: names.iter().chain(rotated).map(read).collect::<Result<_>>()?,
+            members: self
+                .store
+                .members()
+                .into_iter()
+                .map(|member| (member.id, member.peer_urls))
+                .collect_map(),
+            files: names.iter().chain(rotated).map(read).try_collect_map()?,
             settings: self.config.stored_settings.clone(),
         })?)
     }

@@ -4,6 +4,7 @@ use anyhow::{Result, anyhow};
 use etcd::Member;
 use etcd::raft::{ClientTls, DiskFault, PeerReport, probe};
 use machine::configs::membership::MemberConfig;
+use ordered::StableSort;
 use serde::Serialize;
 use settings::Directory;
 use settings::problems::Problem;
@@ -99,7 +100,7 @@ fn combine(members: &[Member], reports: &[Option<PeerReport>]) -> Vec<Server> {
         }
     };
     let mut servers: Vec<Server> = members.iter().zip(reports).map(server).collect();
-    servers.sort_by(|one, other| one.name.cmp(&other.name));
+    servers.stable_sort_by(|one, other| one.name.cmp(&other.name));
     servers
 }
 

@@ -216,7 +216,8 @@ impl Agent {
         let Link::Store(records) = &self.link else { return Ok(()) };
         self.check_other_members(&State::default()).await?;
         let id = format!("{:016x}", components::datastore::new_id(&World::real()));
-        let rollout = Rollout::new(id, Change::Settings([].into()), MOVE_TIMEOUT_SECONDS, [].into());
+        let rollout =
+            Rollout::new(id, Change::Settings(Default::default()), MOVE_TIMEOUT_SECONDS, Default::default());
         let begin = |state: State| match state.active().is_some() || records.rotation().is_some() {
             true => Ok(state),
             false => plan::begin(state, &rollout),
@@ -306,7 +307,7 @@ impl Agent {
         if self.role != Role::Server || plan::in_force(&saved) == *values {
             return Ok(());
         }
-        let unset = ClusterSettings::from_iter(saved.into_keys().map(|key| (key, Vec::new())));
+        let unset = ordered::btree_map(saved.into_keys().map(|key| (key, Vec::new())));
         let next =
             Preview::of(&own_program(), &self.arguments, Some(&plan::with_changes(&unset, values))).await;
         let (problems, restart) =

@@ -44,8 +44,9 @@ fn hold(view: &View, own_name: &str) -> Option<Hold> {
 
 /// The ID and the failure of the latest rollout, if it is a move that was undone.
 fn undone_move(state: State) -> Option<(String, String)> {
-    let rollout =
-        state.rollout.filter(|it| it.phase == Phase::Undone && it.change == Change::Settings([].into()))?;
+    let rollout = state
+        .rollout
+        .filter(|it| it.phase == Phase::Undone && it.change == Change::Settings(Default::default()))?;
     Some((rollout.id, rollout.failure.unwrap_or_default()))
 }
 

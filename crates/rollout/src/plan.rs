@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
+use ordered::CollectOrdered;
 use settings::data_dir::trial::Stage;
 use settings::{ClusterSettings, Role};
 
@@ -62,12 +63,12 @@ pub fn advance(mut state: State, machines: &[Machine]) -> State {
 }
 
 pub fn with_changes(settings: &ClusterSettings, changes: &ClusterSettings) -> ClusterSettings {
-    settings.clone().into_iter().chain(changes.clone()).collect()
+    settings.clone().into_iter().chain(changes.clone()).collect_map()
 }
 
 /// Without the keys that are being unset.
 pub fn in_force(settings: &ClusterSettings) -> ClusterSettings {
-    settings.clone().into_iter().filter(|(_, values)| !values.is_empty()).collect()
+    settings.clone().into_iter().filter(|(_, values)| !values.is_empty()).collect_map()
 }
 
 /// Starts a rollout, or resumes the one that makes the same change.
@@ -124,13 +125,13 @@ pub fn differing_settings(machines: &[Machine]) -> BTreeMap<String, BTreeMap<Str
     let servers = machines.iter().filter(|machine| machine.role == Role::Server);
     let servers =
         Vec::from_iter(servers.filter_map(|it| Some((&it.name, it.report.as_ref()?.settings.as_ref()?))));
-    let keys = BTreeSet::from_iter(servers.iter().flat_map(|(_, settings)| settings.keys()));
+    let keys = ordered::btree_set(servers.iter().flat_map(|(_, settings)| settings.keys()));
     let by_server = |key: &String| {
         let values = |settings: &ClusterSettings| settings.get(key).cloned().unwrap_or_default();
-        BTreeMap::from_iter(servers.iter().map(|(name, settings)| ((*name).clone(), values(settings))))
+        ordered::btree_map(servers.iter().map(|(name, settings)| ((*name).clone(), values(settings))))
     };
     let all = keys.into_iter().map(|key| (key.clone(), by_server(key)));
-    all.filter(|(_, values)| BTreeSet::from_iter(values.values()).len() > 1).collect()
+    all.filter(|(_, values)| ordered::btree_set(values.values()).len() > 1).collect_map()
 }
 
 #[cfg(test)]

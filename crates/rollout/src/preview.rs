@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use machine::resolve::arguments::{Source, Sources};
 use machine::resolve::cluster_settings;
+use ordered::CollectOrdered;
 use serde::{Deserialize, Serialize};
 use settings::{ClusterSettings, Settings};
 use tokio::process::Command;
@@ -40,7 +41,7 @@ impl Preview {
         Preview {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             settings: cluster_settings::effective(settings),
-            own_keys: own.collect(),
+            own_keys: own.collect_map(),
             upgrade_keys: settings.node.upgrade_key.clone(),
         }
     }

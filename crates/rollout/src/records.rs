@@ -1,11 +1,12 @@
 //! Reads and writes the records of rollouts in the store, and moves an active rollout on.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use apimachinery::version::Release;
 use etcd::{KeyRange, Put, Range, Store, Watch};
+use ordered::{CollectOrdered, StableSort};
 use replication::rotation_record::{self, Rotation};
 use settings::{Role, Settings};
 
@@ -97,18 +98,18 @@ impl Records {
     /// The servers and witnesses that the store knows.
     pub(super) fn members(&self) -> BTreeMap<String, Role> {
         if !self.is_replicated {
-            return [(self.own_name.clone(), Role::Server)].into();
+            return ordered::btree_map([(self.own_name.clone(), Role::Server)]);
         }
         let role = |urls: &[String]| if urls.is_empty() { Role::Witness } else { Role::Server };
         let started = self.store.members().into_iter().filter(etcd::Member::is_started);
-        started.map(|member| (member.name, role(&member.client_urls))).collect()
+        started.map(|member| (member.name, role(&member.client_urls))).collect_map()
     }
 
     /// The values below a prefix, by the rest of their keys.
     fn below(&self, prefix: &str, range: fn(Range) -> Range) -> Result<BTreeMap<String, bytes::Bytes>> {
         let found = self.store.range(&range(Range::prefix(prefix.to_owned())))?.kvs;
         let name = |key: &[u8]| String::from_utf8_lossy(&key[prefix.len()..]).into_owned();
-        Ok(found.iter().map(|kv| (name(&kv.key), kv.value.clone())).collect())
+        Ok(found.iter().map(|kv| (name(&kv.key), kv.value.clone())).collect_map())
     }
 
     pub(super) fn local_view(&self) -> Result<View> {
@@ -135,7 +136,7 @@ impl Records {
             name,
             role,
         }));
-        view.machines.sort_by_key(|machine| (machine.role == Role::Worker, machine.name.clone()));
+        view.machines.stable_sort_by_key(|machine| (machine.role == Role::Worker, machine.name.clone()));
         Ok(view)
     }
 
@@ -186,7 +187,7 @@ impl Records {
     /// Deletes the reports of machines that have left.
     async fn prune(&self) -> Result<()> {
         let machines =
-            BTreeSet::from_iter(self.view().await?.machines.into_iter().map(|machine| machine.name));
+            ordered::btree_set(self.view().await?.machines.into_iter().map(|machine| machine.name));
         for name in self.below(&self.report_key(""), Range::keys_only)?.keys() {
             if !machines.contains(name) {
                 self.store.delete(KeyRange::key(self.report_key(name))).await?;

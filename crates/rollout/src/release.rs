@@ -61,7 +61,7 @@ impl Release {
             let is_plain = name.chars().all(|it| it.is_ascii_alphanumeric() || "._+~-".contains(it));
             is_plain.then(|| (name.to_owned(), digest.to_ascii_lowercase()))
         };
-        let digests = BTreeMap::from_iter(checksums.lines().filter_map(entry));
+        let digests = ordered::btree_map(checksums.lines().filter_map(entry));
         let version = |name: &String| {
             let (version, _) =
                 name.strip_prefix("corten-")?.strip_suffix(".tar.gz")?.rsplit_once("-linux-")?;

@@ -6,6 +6,7 @@ use std::str::FromStr;
 use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use ordered::StableSort;
 
 pub const DEFAULT: &str = "last=3,daily=7,weekly=4,monthly=6";
 
@@ -58,7 +59,7 @@ impl Retention {
     pub fn surplus(&self, backups: &[(Timestamp, bool)], now: Timestamp, zone: &TimeZone) -> Vec<usize> {
         let mut past =
             Vec::from_iter((0..backups.len()).filter(|index| backups[*index].0 <= now && !self.keeps_all()));
-        past.sort_by_key(|index| std::cmp::Reverse(backups[*index].0));
+        past.stable_sort_by_key(|index| std::cmp::Reverse(backups[*index].0));
         let mut kept = BTreeSet::new();
         for ((_, format), count) in RULES.into_iter().zip(self.0) {
             for only_complete in [false, true] {

@@ -9,6 +9,7 @@ use std::sync::OnceLock;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use apimachinery::codec::yaml::{self, Scalars};
+use ordered::StableSort;
 
 use super::error_list::ErrorList;
 
@@ -191,7 +192,7 @@ fn drop_ins(file: &Path) -> Result<Vec<PathBuf>> {
         let is = |extension: &str| path.extension().is_some_and(|own| own.eq_ignore_ascii_case(extension));
         !hidden && (is("yaml") || is("yml"))
     });
-    files.sort();
+    files.stable_sort();
     Ok(files)
 }
 

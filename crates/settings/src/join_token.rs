@@ -1,7 +1,6 @@
 //! Join tokens. One is a Kubernetes bootstrap token, followed by the hash of the cluster CA's public key as
 //! kubeadm's `--discovery-token-ca-cert-hash` has it: `ID.SECRET@sha256:HEX`.
 
-use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use anyhow::{Context, Result, bail};
@@ -91,7 +90,7 @@ impl JoinToken {
         Secret {
             metadata: ObjectMeta { name, namespace, ..ObjectMeta::default() },
             type_: Some(SECRET_TYPE.to_owned()),
-            data: Some(BTreeMap::from_iter(data)),
+            data: Some(ordered::btree_map(data)),
             ..Secret::default()
         }
     }

@@ -8,6 +8,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, symlink};
 use std::path::{Path, PathBuf};
 
+use ordered::StableSort;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -133,7 +134,7 @@ impl Problems {
         let files = fs::read_dir(&self.folder).into_iter().flatten().flatten();
         let read = |file: fs::DirEntry| serde_json::from_slice(&fs::read(file.path()).ok()?).ok();
         let mut all: Vec<Problem> = files.filter_map(read).collect();
-        all.sort();
+        all.stable_sort();
         all
     }
 
@@ -142,7 +143,7 @@ impl Problems {
         let mut all = self.list();
         all.retain(|old| !examined.iter().any(|new| new.subject == old.subject));
         all.append(&mut examined);
-        all.sort();
+        all.stable_sort();
         all
     }
 }

@@ -12,6 +12,7 @@ use client::{Client, Event, Informer, ListParams, Patch};
 use hollow::Scope;
 use hollow::node::{DOWN, SIMULATED_LABEL, is_hollow, is_settled};
 use hollow::script::SIMULATE;
+use ordered::CollectOrdered;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tree::json;
@@ -68,8 +69,13 @@ pub async fn add_nodes(server: &Arc<ApiServer>, nodes: &[Node], needs_pod_cidrs:
         let has_cidr = node.spec.as_ref().is_some_and(|spec| spec.pod_cidr.is_some());
         !is_hollow(node) || is_settled(node) && (has_cidr || !needs_pod_cidrs)
     };
-    wait_until(server, ListParams::default(), nodes.iter().map(|node| node.name.clone()).collect(), is_ready)
-        .await
+    wait_until(
+        server,
+        ListParams::default(),
+        nodes.iter().map(|node| node.name.clone()).collect_set(),
+        is_ready,
+    )
+    .await
 }
 
 /// Sets or removes the annotation, and waits until the node's status and taints follow.
@@ -88,7 +94,7 @@ pub(crate) async fn set_down(server: &Arc<ApiServer>, name: &str, is_down: bool)
     wait_until(
         server,
         ListParams::fields(format!("metadata.name={name}")),
-        [name.to_owned()].into(),
+        ordered::btree_set([name.to_owned()]),
         is_settled,
     )
     .await

@@ -1,6 +1,6 @@
 //! Follows which nodes serve the Ingress, and where clients reach them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -8,6 +8,7 @@ use api::core::v1::Node;
 use client::{Event, Informer};
 use ingress::controller::NodeAddresses;
 use network::policy::CONTROL_PLANE_LABEL;
+use ordered::CollectOrdered;
 use tokio::sync::watch;
 
 /// With `true`, a worker says that it has the routes, and has opened the Ingress's ports.
@@ -72,8 +73,8 @@ pub fn addresses(nodes: &IngressNodes) -> NodeAddresses {
     let serving = || nodes.values().filter(|node| node.is_serving);
     let is_any_ready = serving().any(|node| node.is_ready);
     let listed = serving().filter(|node| node.is_ready || !is_any_ready);
-    let public = BTreeSet::from_iter(listed.flat_map(IngressNode::public).copied());
-    let all = nodes.values().flat_map(IngressNode::addresses).collect();
+    let public = ordered::btree_set(listed.flat_map(IngressNode::public).copied());
+    let all = nodes.values().flat_map(IngressNode::addresses).collect_set();
     NodeAddresses { public: public.into_iter().take(MAX_ADDRESSES).collect(), all }
 }
 

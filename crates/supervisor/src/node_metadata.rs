@@ -13,6 +13,7 @@ use components::component_args::last_value;
 use linux::netlink::IpNet;
 use machine::configs::kubelet::{is_allowed_for_kubelet, is_same_slot};
 use network::policy::CONTROL_PLANE_LABEL;
+use ordered::CollectOrdered;
 use serde::{Deserialize, Serialize};
 use settings::problems::{Problem, Problems};
 use settings::{Directory, Role, Settings};
@@ -113,7 +114,7 @@ fn difference(
     let keys = before.iter().chain(after).flat_map(BTreeMap::keys);
     keys.filter(|key| value(before, key) != value(after, key))
         .map(|key| (key.clone(), value(after, key)))
-        .collect()
+        .collect_map()
 }
 
 /// `None` if nothing changes.

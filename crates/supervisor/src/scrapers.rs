@@ -1,7 +1,6 @@
 //! Decides whether a client that sends no token may read metrics. Its address names a pod, whose ServiceAccount
 //! needs the permission that its token would (docs/decisions/0044-monitoring.md).
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -48,7 +47,7 @@ async fn decide(admin: &Client, address: IpAddr) -> Result<bool> {
         let name = pod.spec.and_then(|spec| spec.service_account_name);
         (pod.metadata.namespace.unwrap_or_default(), name.unwrap_or_default())
     };
-    let holders = BTreeSet::from_iter(pods.into_iter().map(account));
+    let holders = ordered::btree_set(pods.into_iter().map(account));
     // If two pods claim the address, either may have it.
     for account in &holders {
         if !may_read(admin, account).await? {

@@ -1,6 +1,6 @@
 //! Finds the host's Helm, and runs it in the [`sandbox`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use api::ByteString;
 use api::core::v1::ServiceAccount;
 use client::Client;
+use ordered::CollectOrdered;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tree::{Value, json};
 
@@ -96,7 +97,7 @@ impl HostHelm {
             inputs.into_iter().map(|(name, content)| (Path::new(INPUT).join(name), ByteString(content))),
         );
         let folders =
-            BTreeSet::from_iter(self.libraries.iter().filter_map(|library| library.parent()?.to_str()));
+            ordered::btree_set(self.libraries.iter().filter_map(|library| library.parent()?.to_str()));
         let own = [
             ("HOME", SCRATCH.to_owned()),
             // The sandbox has none of the C library's modules for name resolution.
@@ -159,7 +160,7 @@ fn host_files() -> BTreeMap<PathBuf, ByteString> {
         given.into_iter().chain(CA_BUNDLES.map(PathBuf::from)).find_map(|file| std::fs::read(file).ok());
     let contents = RESOLVER_FILES.map(|path| (path, std::fs::read(path).ok()));
     let contents = contents.into_iter().chain([(CA_BUNDLES[0], bundle)]);
-    contents.filter_map(|(path, content)| Some((path.into(), ByteString(content?)))).collect()
+    contents.filter_map(|(path, content)| Some((path.into(), ByteString(content?)))).collect_map()
 }
 
 /// From `v4.2.0+g3e5ed4b`.

@@ -9,6 +9,7 @@ use apimachinery::names;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::Client;
+use ordered::CollectOrdered;
 use sha2::{Digest as _, Sha256};
 use tree::{Value, json};
 
@@ -29,12 +30,12 @@ pub struct Data(pub BTreeMap<String, Vec<u8>>);
 
 impl Data {
     pub fn of_secret(secret: &Value) -> Data {
-        Data(entries(&secret["data"], |text| STANDARD.decode(text).unwrap_or_default()).collect())
+        Data(entries(&secret["data"], |text| STANDARD.decode(text).unwrap_or_default()).collect_map())
     }
 
     pub fn of_config_map(map: &Value) -> Data {
         let binary = entries(&map["binaryData"], |text| STANDARD.decode(text).unwrap_or_default());
-        Data(entries(&map["data"], |text| text.into()).chain(binary).collect())
+        Data(entries(&map["data"], |text| text.into()).chain(binary).collect_map())
     }
 
     /// A key's text, however the file from which it was created was saved.
@@ -68,7 +69,7 @@ impl Inputs {
         let config: Option<Spec> = tree::from_value(&config["spec"]).map_err(client::Error::request)?;
         let (spec, config) = (&chart.spec, config.unwrap_or_default());
 
-        let mut names = BTreeSet::from([&spec.auth_secret.name, &spec.docker_registry_secret.name]);
+        let mut names = ordered::btree_set([&spec.auth_secret.name, &spec.docker_registry_secret.name]);
         names.extend(spec.values_secrets.iter().chain(&config.values_secrets).map(|secret| &secret.name));
         let mut secrets = BTreeMap::new();
         for name in names {

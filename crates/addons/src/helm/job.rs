@@ -162,7 +162,7 @@ pub fn objects(
     if invocation.files.contains_key(INDEX) {
         mounts.push(json!({"name": "input", "mountPath": format!("{SCRATCH}/{INDEX}"), "subPath": INDEX}));
     }
-    let archive = BTreeMap::from_iter(invocation.files.remove_entry(ARCHIVE));
+    let archive = ordered::btree_map(invocation.files.remove_entry(ARCHIVE));
     let mut secrets = vec![secret(&format!("{prefix}-input"), &invocation.files)?];
     if !archive.is_empty() {
         secrets.push(secret(&format!("{prefix}-chart"), &archive)?);
@@ -203,7 +203,7 @@ fn secret(name: &str, files: &BTreeMap<String, Vec<u8>>) -> Result<Value> {
         files.values().map(Vec::len).sum::<usize>() <= MAX_SECRET_SIZE,
         "a Job takes up to 1 MiB of chart and 1 MiB of values; install helm on the servers, or use a repository"
     );
-    let data = BTreeMap::from_iter(files.iter().map(|(name, content)| (name, STANDARD.encode(content))));
+    let data = ordered::btree_map(files.iter().map(|(name, content)| (name, STANDARD.encode(content))));
     Ok(json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": data}))
 }
 

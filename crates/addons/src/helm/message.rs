@@ -3,6 +3,7 @@
 use apimachinery::codec::yaml;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use ordered::StableSort;
 use tree::Value;
 use url::Url;
 
@@ -23,7 +24,7 @@ pub fn of_failure(output: &str, chart: &HelmChart, inputs: &Inputs) -> String {
     secrets.retain(|secret| secret.len() >= MIN_SECRET);
     secrets.extend(Vec::from_iter(secrets.iter().map(|secret| STANDARD.encode(secret))));
     // One may be a part of another.
-    secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
+    secrets.stable_sort_by_key(|secret| std::cmp::Reverse(secret.len()));
     for secret in secrets {
         text = text.replace(&secret, "***");
     }

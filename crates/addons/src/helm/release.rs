@@ -5,6 +5,7 @@ use apimachinery::codec::yaml::{self, Scalars};
 use client::{Client, Dynamic, Gvr, Key, ListParams, PartialObject};
 pub use helm_storage::Driver;
 use helm_storage::{decode, encode};
+use ordered::StableSort;
 use serde::{Deserialize, Serialize};
 use tree::Value;
 
@@ -69,7 +70,7 @@ pub async fn read(client: &Client, location: &Location, name: &str) -> client::R
     let mut revisions =
         records.list_metadata(&location.namespace, &ListParams::labels(of_release)).await?.items;
     let number = |revision: &PartialObject| label(revision, "version").parse::<u64>().unwrap_or_default();
-    revisions.sort_by_key(|revision| std::cmp::Reverse(number(revision)));
+    revisions.stable_sort_by_key(|revision| std::cmp::Reverse(number(revision)));
     let Some(latest) = revisions.first() else { return Ok(None) };
     let names = Vec::from_iter(revisions.iter().filter_map(|revision| revision.metadata.name.clone()));
     let (object, driver) = (records.get(&location.namespace, &names[0]).await?, location.driver);

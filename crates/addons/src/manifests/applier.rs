@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use client::{ApiResource, Client, DiscoveryResult};
+use ordered::CollectOrdered;
 use tokio::time::{Instant, sleep};
 
 use super::folder::Entries;
@@ -60,7 +61,7 @@ impl Applier {
                 failed.push(item);
             }
         }
-        let present: BTreeSet<&ObjectId> = items.iter().map(|item| &item.id).collect();
+        let present: BTreeSet<&ObjectId> = items.iter().map(|item| &item.id).collect_set();
         self.attempts.retain(|id, _| present.contains(id));
         // A file that was renamed during the scan may have been missed.
         let may_delete = !is_incomplete && !has_changed();

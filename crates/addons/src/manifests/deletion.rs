@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::meta::v1::ObjectMeta;
 use client::ApiResource;
+use ordered::CollectOrdered;
 use tree::Value;
 
 use super::record::ObjectId;
@@ -93,7 +94,7 @@ pub fn may_lead_to_data(resource: &ApiResource) -> bool {
 
 /// The UIDs of the objects that own data, directly or through other objects.
 pub fn data_owners(dependents: &[Dependent]) -> BTreeSet<String> {
-    let owners_by_uid: BTreeMap<_, _> = dependents.iter().map(|it| (&it.uid, &it.owners)).collect();
+    let owners_by_uid: BTreeMap<_, _> = dependents.iter().map(|it| (&it.uid, &it.owners)).collect_map();
     let mut pending = Vec::from_iter(dependents.iter().filter(|it| it.holds_data).flat_map(|it| &it.owners));
     let mut found = BTreeSet::new();
     while let Some(uid) = pending.pop() {

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use apimachinery::codec::yaml;
+use ordered::CollectOrdered;
 
 use super::folder::{self, Entry, Listing};
 use super::parse;
@@ -104,7 +105,7 @@ fn outermost(root: &Path, listing: &Listing) -> BTreeMap<PathBuf, String> {
             .or_insert_with(|| name.clone());
     }
     let is_outermost = |folder: &Path| !folder.ancestors().skip(1).any(|above| found.contains_key(above));
-    found.clone().into_iter().filter(|(folder, _)| is_outermost(folder)).collect()
+    found.clone().into_iter().filter(|(folder, _)| is_outermost(folder)).collect_map()
 }
 
 struct Inputs<'a> {

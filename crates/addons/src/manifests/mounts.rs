@@ -4,6 +4,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use ordered::CollectOrdered;
+
 use super::folder::{self, Entries, Entry};
 
 /// Paths within the folder, as in [`Entries`].
@@ -21,8 +23,8 @@ pub fn mark_missing(
     let in_use: Mounts = files
         .flat_map(|(file, _)| Path::new(file).ancestors().skip(1))
         .map(|folder| folder.to_string_lossy().into_owned())
-        .collect();
-    let mut mounts: Mounts = in_use.iter().filter(|name| is_mount(&root.join(name))).cloned().collect();
+        .collect_set();
+    let mut mounts: Mounts = in_use.iter().filter(|name| is_mount(&root.join(name))).cloned().collect_set();
     for name in known.difference(&in_use) {
         let path = root.join(name);
         // The user has removed the mount point itself.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use client::ApiResource;
+use ordered::{CollectOrdered, StableSort};
 
 use super::deletion;
 use super::folder::{Entries, Entry};
@@ -79,7 +80,7 @@ pub fn items<'a>(entries: &'a Entries, served: &'a [ApiResource], record: &Recor
             Some((_, file, _)) => items.push(Item { resource: Err(Obstacle::Duplicate(file)), ..item }),
         }
     }
-    items.sort_by_key(|item| item.id.stage());
+    items.stable_sort_by_key(|item| item.id.stage());
     items
 }
 
@@ -120,7 +121,7 @@ pub fn removals<'a>(
     items: &[Item<'a>],
     failed: &[&Item<'a>],
 ) -> Vec<(ObjectId, Removal<'a>)> {
-    let present: BTreeSet<&ObjectId> = items.iter().map(|item| &item.id).collect();
+    let present: BTreeSet<&ObjectId> = items.iter().map(|item| &item.id).collect_set();
     let mut removals = Vec::new();
     for (id, origin) in record.iter().filter(|(id, _)| !present.contains(id)) {
         let may_hold_it = |(path, entry): &(&String, &Entry)| match entry {
@@ -141,7 +142,7 @@ pub fn removals<'a>(
         };
         removals.push((id.clone(), removal));
     }
-    removals.sort_by_key(|(id, _)| std::cmp::Reverse(id.stage()));
+    removals.stable_sort_by_key(|(id, _)| std::cmp::Reverse(id.stage()));
     removals
 }
 

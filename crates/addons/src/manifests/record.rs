@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
+use ordered::CollectOrdered;
 use pki::file::write_file;
 use serde::{Deserialize, Serialize};
 
@@ -64,7 +65,7 @@ pub(super) fn load(path: &Path) -> Result<(Record, Mounts)> {
     if !(1..=VERSION).contains(&file.version) {
         bail!("{} was written by a newer version of Corten", path.display());
     }
-    Ok((file.objects.into_iter().collect(), file.mounts))
+    Ok((file.objects.into_iter().collect_map(), file.mounts))
 }
 
 pub(super) fn save(path: &Path, record: &Record, mounts: &Mounts) -> Result<()> {

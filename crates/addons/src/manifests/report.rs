@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use ordered::CollectOrdered;
 use settings::problems::{Problem, Problems};
 
 use super::folder::{Entries, Entry};
@@ -40,7 +41,7 @@ impl Reporter {
     }
 
     pub fn set(&mut self, problems: &[Problem]) {
-        let subjects = problems.iter().map(|problem| problem.subject.clone()).collect();
+        let subjects = problems.iter().map(|problem| problem.subject.clone()).collect_set();
         self.subjects.difference(&subjects).for_each(|subject| self.problems.clear(subject));
         problems.iter().for_each(|problem| self.problems.report(problem));
         self.subjects = subjects;

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::sys::inotify::{AddWatchFlags as Flags, InitFlags, Inotify, InotifyEvent, WatchDescriptor};
+use ordered::CollectOrdered;
 use tokio::net::unix::pipe::Receiver;
 use tokio::time::{Instant, timeout};
 
@@ -106,7 +107,7 @@ impl FolderWatch {
             path.extend(name);
             Some(path.to_string_lossy().into_owned())
         };
-        self.open_files.keys().filter_map(relative).collect()
+        self.open_files.keys().filter_map(relative).collect_set()
     }
 
     /// Waits for a change since the last scan. Safe to cancel.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use etcd::raft::Start;
 use etcd::server::{Compaction, Config};
+use ordered::StableSort;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY as SHA1, digest};
 
 use super::sources::EtcdSettings;
@@ -165,7 +166,7 @@ fn cluster(given: &EtcdSettings, name: String) -> Result<Cluster> {
         let id = id(format!("{}{token}", peer_urls.concat()).as_bytes());
         members.push(etcd::Member { id, name, peer_urls, client_urls: vec![], is_learner: false });
     }
-    members.sort_by_key(|member| member.id);
+    members.stable_sort_by_key(|member| member.id);
     let Some(own) = members.iter().find(|member| member.name == name) else {
         bail!("couldn't find local name {name:?} in the initial cluster configuration");
     };

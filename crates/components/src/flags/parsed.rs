@@ -5,6 +5,7 @@ use std::ffi::OsStr;
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
+use ordered::CollectOrdered;
 
 /// A component's flags, and the matches that they were built from.
 pub struct WithParsedFlags<F>(pub F, pub ParsedFlags);
@@ -46,7 +47,7 @@ impl ParsedFlags {
             .get_arguments()
             .filter(|flag| predicate(flag))
             .filter_map(shown)
-            .collect()
+            .collect_map()
     }
 }
 

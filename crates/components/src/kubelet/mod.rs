@@ -29,6 +29,7 @@ use clap::Args;
 use kinds::core::pod::TAINT_EFFECTS;
 use kubelet::Config;
 use kubelet::config::{Authorization, LogRotation};
+use ordered::CollectOrdered;
 use process::text::read;
 use serde::de::DeserializeOwned;
 use settings::eviction_flags::EvictionFlags;
@@ -215,7 +216,7 @@ fn labels(list: &str) -> Result<BTreeMap<String, String>> {
         ("", _) => bail!("expected KEY=VALUE"),
         (key, value) => Ok((key.to_owned(), value.to_owned())),
     };
-    list.split(',').filter(|text| !text.is_empty()).map(label).collect()
+    list.split(',').filter(|text| !text.is_empty()).map(label).try_collect_map()
 }
 
 /// Parses `KEY=VALUE:EFFECT`. `flag` names the flag in errors.
@@ -376,7 +377,7 @@ fn apply_flags(
     images.min_age = flags.minimum_image_ttl_duration.unwrap_or(images.min_age);
     images.check().map_err(anyhow::Error::msg)?;
     config.node_ips = flags.node_ip;
-    config.node_labels = flags.node_labels.into_iter().flatten().collect();
+    config.node_labels = flags.node_labels.into_iter().flatten().collect_map();
     config.provider_id = flags.provider_id.unwrap_or(config.provider_id);
     if let Some(list) = &flags.register_with_taints {
         let entries = list.split(',').filter(|text| !text.is_empty());

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, anyhow, bail};
 use apimachinery::quantity::Quantity;
+use ordered::CollectOrdered;
 
 const RESOURCES: [&str; 4] = ["cpu", "memory", "ephemeral-storage", "pid"];
 
@@ -24,7 +25,7 @@ pub fn sum(amounts: impl Iterator<Item = (String, String)>) -> Result<BTreeMap<S
         }
         sums.entry(name).or_default().add(&amount);
     }
-    Ok(sums.into_iter().map(|(name, sum)| (name, sum.canonical())).collect())
+    Ok(sums.into_iter().map(|(name, sum)| (name, sum.canonical())).collect_map())
 }
 
 /// Validates `enforceNodeAllocatable`. Only the cgroup of all pods gets limits.

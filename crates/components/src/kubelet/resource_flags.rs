@@ -8,6 +8,7 @@ use anyhow::{Context, Error, Result, ensure};
 use clap::Args;
 use kubelet::Config;
 use kubelet::config::RateLimit;
+use ordered::CollectOrdered;
 
 #[derive(Args)]
 pub struct ResourceFlags {
@@ -67,7 +68,7 @@ pub fn options(entries: &[String]) -> Result<BTreeMap<String, String>> {
         let (name, value) = entry.split_once('=').with_context(|| format!("{entry:?}: give NAME=VALUE"))?;
         Ok((name.trim().to_owned(), value.trim().to_owned()))
     };
-    entries.iter().filter(|entry| !entry.is_empty()).map(pair).collect()
+    entries.iter().filter(|entry| !entry.is_empty()).map(pair).try_collect_map()
 }
 
 impl ResourceFlags {

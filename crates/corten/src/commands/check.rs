@@ -6,6 +6,7 @@ use anyhow::Result;
 use clap::Args;
 use machine::check::{self, Finding};
 use machine::resolve::data_dir_flag::DataDirFlag;
+use ordered::StableSort;
 use serde::Serialize;
 use settings::data_dir::pid_file;
 use settings::problems::{Problem, Severity};
@@ -71,7 +72,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         _ => None,
     });
     // Problems come last, where they stay visible in a terminal.
-    findings.sort_by_key(|finding| (finding.problem().is_some(), finding.is_error()));
+    findings.stable_sort_by_key(|finding| (finding.problem().is_some(), finding.is_error()));
     let errors = findings.iter().filter(|finding| finding.is_error()).count();
     let warnings = findings.iter().filter_map(Finding::problem).count() - errors;
     match flags.output.is_json() {

@@ -9,6 +9,7 @@ use machine::resolve::arguments::{self, NOT_KEYS, Source, Sources};
 use machine::resolve::data_dir_flag::DataDirFlag;
 use machine::resolve::{self, cluster_settings, up_flags};
 use machine::service::Service;
+use ordered::StableSort;
 use rollout::model::{Change, Phase};
 use rollout::preview::Preview;
 use serde::Serialize;
@@ -183,7 +184,7 @@ fn rows(sources: &Sources, exists: bool, requested: &Settings, flag: &str) -> Ve
         let source = format!("{place}; no effect: {reason}");
         Some(Row { key: key.clone(), values: setting.values.clone(), source })
     }));
-    rows.sort_by(|a, b| a.key.cmp(&b.key));
+    rows.stable_sort_by(|a, b| a.key.cmp(&b.key));
     rows
 }
 

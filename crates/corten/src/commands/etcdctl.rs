@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use clap::Args;
 use etcd_cli::ctl;
+use ordered::CollectOrdered;
 use tokio::sync::mpsc;
 
 /// The raw arguments, which the client parses as upstream's does.
@@ -33,7 +34,7 @@ pub fn run() -> Result<ExitCode> {
     let world = ctl::World {
         variables: std::env::vars_os()
             .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-            .collect(),
+            .collect_map(),
         input: Box::new(lines),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -6,6 +6,8 @@ use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::process::Command;
 
+use ordered::CollectOrdered;
+
 /// Executes the command, whose program is a path, under this process's name. It returns only on failure.
 ///
 /// `CommandExt::exec` would first stop ignoring SIGPIPE, so that a write of any other thread to a closed
@@ -21,7 +23,7 @@ fn execve(command: &Command) -> io::Result<std::convert::Infallible> {
     let arguments: Result<Vec<_>, _> =
         std::iter::once(&*name).chain(command.get_args()).map(c_string).collect();
     let mut variables: BTreeMap<OsString, Option<OsString>> =
-        std::env::vars_os().map(|(name, value)| (name, Some(value))).collect();
+        std::env::vars_os().map(|(name, value)| (name, Some(value))).collect_map();
     variables.extend(command.get_envs().map(|(name, value)| (name.to_owned(), value.map(OsStr::to_owned))));
     let variables: Result<Vec<_>, _> = variables
         .into_iter()

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Subcommand};
 use machine::resolve::data_dir_flag::DataDirFlag;
+use ordered::CollectOrdered;
 use process::world::World;
 use rollout::awaited;
 use rollout::endpoint::{self, Command as Request, Refusal};
@@ -77,7 +78,7 @@ pub fn run(command: Command) -> Result<ExitCode> {
 fn known_names(view: &View, names: &[String]) -> Result<BTreeSet<String>> {
     match names.iter().find(|name| !view.machines.iter().any(|machine| machine.name == **name)) {
         Some(name) => bail!("--skip {name}: the cluster has no such machine; corten status lists them"),
-        None => Ok(names.iter().cloned().collect()),
+        None => Ok(names.iter().cloned().collect_set()),
     }
 }
 

@@ -1,6 +1,6 @@
 //! `corten upgrade`: checks a release, keeps its files for the other machines, and starts the rollout.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
@@ -82,7 +82,7 @@ fn fetch_packages(
 ) -> Result<BTreeMap<String, u64>> {
     let reports = view.machines.iter().filter_map(|machine| machine.report.as_ref());
     let machines =
-        BTreeSet::from_iter(reports.map(|it| it.architecture.as_str()).chain([std::env::consts::ARCH]));
+        ordered::btree_set(reports.map(|it| it.architecture.as_str()).chain([std::env::consts::ARCH]));
     let of_machine =
         |machine| [Format::Archive, Format::Deb, Format::Rpm].map(|it| release.package(it, machine));
     let names = machines.into_iter().flat_map(of_machine).chain([INSTALLER.to_owned()]);

@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use client::{Dynamic, Gvr, Patch};
 use http::Method;
+use ordered::CollectOrdered;
 use serde::{Deserialize, Serialize};
 use tasks::Tasks;
 use tokio_util::sync::CancellationToken;
@@ -145,7 +146,7 @@ async fn start(
         uid: uid.clone(),
         user: user_name(&api).await,
         started: dashboard.clock.now().to_string(),
-        waiting: pods.iter().map(|pod| (plan::name_of(pod), "Evicting".to_owned())).collect(),
+        waiting: pods.iter().map(|pod| (plan::name_of(pod), "Evicting".to_owned())).collect_map(),
         ..Progress::default()
     };
     let drain =

@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, HashSet};
 use apimachinery::fields::Selector;
 use client::{Gvr, ListParams};
 use drain::{LookupFailure, PodFilter, has_local_data, is_unmanaged};
+use ordered::CollectOrdered;
 use tree::{Value, json};
 
 use crate::forward::Api;
@@ -86,7 +87,7 @@ pub async fn local_claims(api: &Api, pods: &[Value]) -> Result<BTreeSet<String>>
     match api.client.dynamic(&Gvr::new("", "v1", "persistentvolumes")).list("", &ListParams::default()).await
     {
         Err(error) if error.is_forbidden() => Ok(BTreeSet::new()),
-        volumes => Ok(volumes?.items.iter().filter_map(local_claim).collect()),
+        volumes => Ok(volumes?.items.iter().filter_map(local_claim).collect_set()),
     }
 }
 

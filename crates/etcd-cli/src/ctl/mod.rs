@@ -29,6 +29,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 
 use bytes::Bytes;
+use ordered::CollectOrdered;
 use tokio::sync::mpsc;
 
 use crate::go;
@@ -186,8 +187,9 @@ fn variables(
 ) -> Result<(), String> {
     const OTHERS: [&str; 3] = ["ETCDCTL_API", "ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
     let above = path.iter().take(path.len().saturating_sub(1)).flat_map(|command| command.shared);
-    let known: BTreeMap<String, _> =
-        above.map(|flag| (format!("ETCDCTL_{}", flag.name.to_uppercase().replace('-', "_")), flag)).collect();
+    let known: BTreeMap<String, _> = above
+        .map(|flag| (format!("ETCDCTL_{}", flag.name.to_uppercase().replace('-', "_")), flag))
+        .collect_map();
     for (variable, value) in variables.iter().filter(|(name, _)| name.starts_with("ETCDCTL_")) {
         match known.get(variable) {
             Some(flag) if values.is_set(flag.name) => {

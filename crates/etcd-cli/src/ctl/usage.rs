@@ -1,5 +1,7 @@
 //! Formats help texts with upstream's layout.
 
+use ordered::StableSort;
+
 use super::flags::{Flag, Kind};
 use super::tree::{Command, ROOT};
 use crate::go;
@@ -24,10 +26,10 @@ pub(super) fn text(path: &[&'static Command]) -> String {
     }
     let mut own: Vec<_> = command.flags.iter().chain(command.shared).collect();
     own.push(&HELP);
-    own.sort_by_key(|flag| flag.name);
+    own.stable_sort_by_key(|flag| flag.name);
     out += &format!("\nOPTIONS:\n{}", options(&own));
     let mut inherited: Vec<_> = path.iter().rev().skip(1).flat_map(|command| command.shared).collect();
-    inherited.sort_by_key(|flag| flag.name);
+    inherited.stable_sort_by_key(|flag| flag.name);
     if !inherited.is_empty() {
         out += &format!("\nGLOBAL OPTIONS:\n{}", options(&inherited));
     }

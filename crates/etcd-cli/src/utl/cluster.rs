@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use etcd::{Member, validate_member_url};
+use ordered::{CollectOrdered, StableSort};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
 #[derive(Debug, PartialEq, Eq)]
@@ -27,7 +28,7 @@ pub(super) fn parse(initial: &str, token: &str, name: &str, advertised: &str) ->
     let Some(urls) = members.get(name) else {
         return Err(format!("couldn't find local name {name:?} in the initial cluster configuration"));
     };
-    let urls: BTreeSet<_> = urls.iter().cloned().collect();
+    let urls: BTreeSet<_> = urls.iter().cloned().collect_set();
     let list = |urls: &mut dyn Iterator<Item = &String>| {
         urls.map(|url| format!("{name}={url}")).collect::<Vec<_>>().join(",")
     };
@@ -51,7 +52,7 @@ pub(super) fn parse(initial: &str, token: &str, name: &str, advertised: &str) ->
         return Err(format!("initial cluster {initial} has duplicate url"));
     }
     let mut members: Vec<_> = members.into_iter().map(|(name, urls)| member(name, urls, token)).collect();
-    members.sort_by_key(|member| member.id);
+    members.stable_sort_by_key(|member| member.id);
     let ids: Vec<u8> = members.iter().flat_map(|member| member.id.to_be_bytes()).collect();
     Ok(Cluster { id: id(&ids), members })
 }

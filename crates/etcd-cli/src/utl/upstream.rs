@@ -8,6 +8,7 @@ use std::fs;
 use std::io::{BufReader, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
+use ordered::StableSort;
 use prost::Message;
 
 use super::{ERROR, Failure};
@@ -84,7 +85,7 @@ fn entries(directory: &Path) -> Result<(BTreeMap<u64, Entry>, u64), Failure> {
         Err(error) => return Err(error.into()),
     };
     files.retain(|file| file.extension().is_some_and(|extension| extension == "wal"));
-    files.sort();
+    files.stable_sort();
     let (mut entries, mut taken) = (BTreeMap::new(), 0);
     for (at, file) in files.iter().enumerate() {
         let whole = read(file, |record| {

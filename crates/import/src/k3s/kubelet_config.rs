@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use apimachinery::codec::yaml;
+use ordered::StableSort;
 use settings::data_dir::kept::entries;
 
 use crate::draft::Draft;
@@ -20,7 +21,7 @@ pub fn merge_drop_ins(folder: &Path, draft: &mut Draft) -> Result<()> {
             files.push(path);
         }
     }
-    files.sort();
+    files.stable_sort();
     draft.config.take_argument("kubelet-arg", "config-dir");
     // The user's own file stays in use.
     let has_file = draft.config.argument("kubelet-arg", "config").is_some();

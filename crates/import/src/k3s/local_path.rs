@@ -7,6 +7,7 @@ use kinds::volume_binding::{
     BETA_STORAGE_PROVISIONER, PROVISIONED_BY, PROVISIONER_FINALIZER, STORAGE_PROVISIONER,
 };
 use kubelet::local_path::{PROVISIONER, unsupported_in_class};
+use ordered::StableSort;
 use tree::{Value, json};
 
 use crate::objects::{Objects, annotation, fields, full_name, items, name, remove_field, text};
@@ -79,7 +80,9 @@ pub fn relocate_volumes(objects: &mut Objects, report: &mut Report, places: &Pla
     let is_adoptable = |volume: &Value| is_ranchers(volume) && node_of(volume).is_some();
     let mut all = Vec::from_iter(objects.below("persistentvolumes/").cloned());
     all.retain(|volume| path_of(volume).is_absolute());
-    all.sort_by_key(|it| (!is_adoptable(it), path_of(it).iter().count(), it["status"]["phase"] != "Bound"));
+    all.stable_sort_by_key(|it| {
+        (!is_adoptable(it), path_of(it).iter().count(), it["status"]["phase"] != "Bound")
+    });
     let has_several_nodes = objects.below("minions/").count() > 1;
     let (mut copied, mut host_paths, mut left) = (Vec::<Relocation>::new(), Vec::new(), Vec::new());
     for mut volume in all {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use addons::manifests::record::{ObjectId, Origin, Record};
 use anyhow::Result;
 use apimachinery::codec::yaml::{self, Scalars};
+use ordered::{CollectOrdered, StableSort};
 use settings::data_dir::kept::entries;
 use tree::Value;
 
@@ -39,7 +40,7 @@ impl Manifests {
                 left.extend(entries(&path)?);
             }
         }
-        files.sort();
+        files.stable_sort();
         Ok(Manifests { root: root.to_owned(), files })
     }
 
@@ -100,7 +101,7 @@ impl Manifests {
             let origin = Origin { file, resource: resource.to_owned(), uid, created: true };
             Some((ObjectId { group, kind, namespace, name }, origin))
         };
-        applied.filter_map(entry).collect()
+        applied.filter_map(entry).collect_map()
     }
 }
 

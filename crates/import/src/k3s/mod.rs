@@ -25,6 +25,7 @@ use std::path::{Path, PathBuf};
 use ::settings::data_dir::kept::entries;
 use anyhow::{Context, Result, bail, ensure};
 use machine::{encryption_file, resolve};
+use ordered::CollectOrdered;
 
 use crate::draft::{Draft, Role, Survey};
 use crate::host::Process;
@@ -248,7 +249,8 @@ impl K3s<'_> {
                 .iter()
                 .any(|it| it.exists())
         };
-        let skipped = PACKAGED.iter().filter(|(_, file)| is_skipped(file)).map(|(name, _)| *name).collect();
+        let skipped =
+            PACKAGED.iter().filter(|(_, file)| is_skipped(file)).map(|(name, _)| *name).collect_set();
         let (mut config, mut report) = (draft.config.clone(), std::mem::take(&mut draft.report));
         let is_doomed = |path: &Path| {
             let real = files::resolve(path);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use ordered::StableSort;
 use settings::data_dir::kept::entries;
 
 use crate::host::{Variables, read_variables};
@@ -105,7 +106,7 @@ pub fn find(root: &Path) -> Result<Vec<Service>> {
         }
     }
     let mut services = Vec::from_iter(services.into_values().filter(|service| !service.words.is_empty()));
-    services.sort_by_key(|service| (!service.is_enabled, service.words[0] != "server"));
+    services.stable_sort_by_key(|service| (!service.is_enabled, service.words[0] != "server"));
     Ok(services)
 }
 

@@ -135,7 +135,7 @@ pub fn proxies(variables: &Variables, config: &Config, nodes: &[IpAddr]) -> Vari
         let spellings = [name.to_owned(), name.to_lowercase(), format!("CONTAINERD_{name}")];
         spellings.iter().filter_map(|it| variables.get(it)).find(|value| !value.is_empty()).cloned()
     };
-    let mut all = Variables::from_iter(
+    let mut all = ordered::btree_map(
         ["HTTP_PROXY", "HTTPS_PROXY"].into_iter().filter_map(|name| Some((name.to_owned(), get(name)?))),
     );
     if all.is_empty() {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use apimachinery::names;
 use machine::configs::kubelet::is_allowed_for_kubelet;
+use ordered::StableSort;
 use settings::config_file::literal_path;
 use test_cluster::spec::{ClusterSpec, IpFamily, Mount, NodeSpec, Protocol, PublishedPort};
 
@@ -82,7 +83,7 @@ fn servers_first(nodes: &Field, report: &mut Report) -> Vec<(bool, Field)> {
     }
     let mut all =
         Vec::from_iter(items.into_iter().map(|node| (is_server(&node.child("role"), report), node)));
-    all.sort_by_key(|(is_server, _)| !is_server);
+    all.stable_sort_by_key(|(is_server, _)| !is_server);
     if !all[0].0 {
         report.error(nodes, "must have at least one control-plane node");
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
+use ordered::CollectOrdered;
 use serde_json::Value;
 
 use super::machine::{Machine, read_yaml};
@@ -94,7 +95,7 @@ fn settings(pod: &Value) -> BTreeSet<String> {
     let flags = words.filter(|word| word.starts_with("--")).filter_map(|flag| flag.split('=').next());
     let variables = list("/spec/containers/0/env").filter_map(|variable| variable["name"].as_str());
     let paths = list("/spec/volumes").filter_map(|volume| volume["hostPath"]["path"].as_str());
-    flags.chain(variables).chain(paths).map(str::to_owned).collect()
+    flags.chain(variables).chain(paths).map(str::to_owned).collect_set()
 }
 
 #[cfg(test)]

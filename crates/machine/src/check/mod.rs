@@ -17,6 +17,7 @@ mod selinux;
 mod stall;
 
 use api::core::v1::{Node, NodeCondition};
+use ordered::StableSort;
 use settings::data_dir::pid_file;
 use settings::problems::{Problem, Problems, Severity};
 use settings::{Directory, Settings};
@@ -131,7 +132,7 @@ impl<'a> Target<'a> {
 pub fn host(directory: &Directory, settings: Option<&Settings>) -> Vec<Problem> {
     let findings = block_on(|| examine_host(Target::new(directory, settings, true)));
     let mut problems = Vec::from_iter(findings.iter().filter_map(Finding::problem).cloned());
-    problems.sort();
+    problems.stable_sort();
     problems
 }
 

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ordered::CollectOrdered;
 use settings::problems::Problem;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
@@ -43,7 +44,9 @@ struct Wait {
 
 fn waits(pid: i32) -> BTreeSet<Wait> {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-    threads.filter_map(|thread| parse(&std::fs::read_to_string(thread.path().join("status")).ok()?)).collect()
+    threads
+        .filter_map(|thread| parse(&std::fs::read_to_string(thread.path().join("status")).ok()?))
+        .collect_set()
 }
 
 fn parse(status: &str) -> Option<Wait> {

@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use anyhow::{Result, bail};
 use apimachinery::names;
+use ordered::StableSort;
 use settings::Settings;
 use settings::ip::dual_stack::NodeIps;
 
@@ -21,7 +22,7 @@ pub fn spec(settings: &Settings) -> Result<CertificateSpec> {
     addresses.extend(settings.node.node_external_ip.into_iter().flat_map(NodeIps::iter));
     addresses.extend(settings.own_server.api_server_address);
     addresses.extend(settings.control_plane.vip.map(IpAddr::V4));
-    addresses.sort();
+    addresses.stable_sort();
     addresses.dedup();
     let mut names = vec!["localhost".to_owned(), settings.node_name.clone()];
     names

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use cri::containerd::{Config, DropIn, Hosts, Runtime, snapshotter};
+use ordered::StableSort;
 use settings::options::NodeOptions;
 use settings::problems::Problem;
 use settings::{Directory, Settings};
@@ -71,7 +72,7 @@ fn add_handlers(config: &mut Config, node: &NodeOptions) -> Result<()> {
         config.runtimes.retain(|runtime| runtime.name != name);
         config.runtimes.push(Runtime { name, binary });
     }
-    config.runtimes.sort_by_key(|runtime| runtime.name != default.unwrap_or("runc"));
+    config.runtimes.stable_sort_by_key(|runtime| runtime.name != default.unwrap_or("runc"));
     Ok(())
 }
 
@@ -136,7 +137,7 @@ pub(crate) fn drop_in_files(directory: &Directory) -> Result<Vec<PathBuf>> {
         let is_drop_in = |name: &str| !name.starts_with('.') && name.to_lowercase().ends_with(".toml");
         let entries = listing.flatten().filter(|entry| is_drop_in(&entry.file_name().to_string_lossy()));
         let mut files: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
-        files.sort();
+        files.stable_sort();
         all.extend(files);
     }
     Ok(all)

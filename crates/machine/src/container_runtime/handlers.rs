@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
+use ordered::CollectOrdered;
 use settings::options::NodeOptions;
 use settings::runtime_handlers::{GVISOR, WELL_KNOWN};
 
@@ -28,7 +29,7 @@ pub(crate) fn has_gvisor() -> bool {
 fn plan(flags: &[String], find: impl Fn(&Path) -> Option<PathBuf>) -> Result<BTreeMap<String, PathBuf>> {
     let installed = |(name, program): (&str, &str)| Some((name.to_owned(), find(program.as_ref())?));
     let mut all: BTreeMap<_, _> =
-        WELL_KNOWN.into_iter().chain([("runc", "runc")]).filter_map(installed).collect();
+        WELL_KNOWN.into_iter().chain([("runc", "runc")]).filter_map(installed).collect_map();
     for flag in flags.iter().filter(|flag| !flag.is_empty()) {
         let is_name = |(name, _): &(&str, &str)| apimachinery::names::is_dns1123_label(name).is_empty();
         let Some((name, program)) = flag.split_once('=').filter(is_name) else {

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv6Addr};
 
 use network::cni::Names;
+use ordered::StableSort;
 use settings::ip::ranges::{Range, Ranges};
 
 pub struct Route {
@@ -39,7 +40,7 @@ pub fn table() -> Table {
 fn parse(ipv4: &str, ipv6: &str) -> Table {
     // The kernel lists the preferred default route first only for IPv4.
     let mut ipv6 = Vec::from_iter(ipv6.lines().filter_map(parse_ipv6_route));
-    ipv6.sort_by_key(|(metric, _)| *metric);
+    ipv6.stable_sort_by_key(|(metric, _)| *metric);
     let all =
         ipv4.lines().skip(1).filter_map(parse_ipv4_route).chain(ipv6.into_iter().map(|(_, route)| route));
     let (defaults, routes): (Vec<Route>, _) = all.partition(|route| route.range.prefix == 0);

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use linux::netlink::{Route, RouteWatch};
+use ordered::StableSort;
 use settings::ip::dual_stack::NodeIps;
 use settings::ip::ranges::{Range, Ranges};
 use settings::k3s_options::K3sNodeOptions;
@@ -54,7 +55,7 @@ pub(crate) fn interface_of(address: IpAddr) -> Option<String> {
 pub(crate) fn of_interface(name: &str) -> Vec<IpAddr> {
     let all = [true, false].into_iter().filter_map(interfaces::list).flatten();
     let mut own = Vec::from_iter(all.filter(|own| own.interface == name && own.is_usable()));
-    own.sort_by_key(LocalAddress::is_single);
+    own.stable_sort_by_key(LocalAddress::is_single);
     own.iter().map(LocalAddress::address).collect()
 }
 

@@ -4,6 +4,7 @@
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::{Command, FromArgMatches as _};
+use ordered::CollectOrdered;
 use settings::config_file::{Entry, Value};
 use settings::saved_settings::{self, FIXED};
 use settings::{ClusterSettings, Settings, s3_secrets};
@@ -81,7 +82,7 @@ pub fn parse_removals(words: &[String]) -> Result<ClusterSettings> {
         ensure!(key == word, "expected a key without a value, such as {key}");
         Ok((keys.cluster_wide(key)?.to_owned(), Vec::new()))
     };
-    words.iter().map(removal).collect()
+    words.iter().map(removal).try_collect_map()
 }
 
 fn checked_values(command: &Command, key: &str, values: &[String]) -> Result<Vec<String>> {
@@ -136,7 +137,7 @@ pub fn effective(settings: &Settings) -> ClusterSettings {
     let all = keys.of_server.get_arguments().filter_map(|flag| flag.get_long());
     all.filter(|key| refusal(key, arguments::find(&keys.of_worker, key).is_some()).is_none())
         .filter_map(|key| Some((key.to_owned(), saved_settings::values(settings, key)?)))
-        .collect()
+        .collect_map()
 }
 
 #[cfg(test)]

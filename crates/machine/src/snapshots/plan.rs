@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use kinds::cron::Schedule;
+use ordered::StableSort;
 
 const BEFORE: &str = "snapshot-";
 const AFTER: &str = ".db";
@@ -79,7 +80,7 @@ pub(crate) fn surplus<'a>(names: &'a [String], mark: &str, retention: usize, now
     }
     let past = |name: &&str| taken(name, mark).is_some_and(|taken| taken <= now);
     let mut ours: Vec<&str> = names.iter().map(String::as_str).filter(past).collect();
-    ours.sort_unstable();
+    ours.stable_sort();
     ours.truncate(ours.len().saturating_sub(retention));
     ours
 }

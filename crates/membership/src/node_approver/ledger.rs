@@ -6,13 +6,14 @@
 //!
 //! **Invariant.** A segment counts only while the head names it. It is created before, and deleted after.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use anyhow::{Context, Result, ensure};
 use api::core::v1::ConfigMap;
 use api::meta::v1::ObjectMeta;
 use client::{Client, Kind as _, ListParams, optional};
+use ordered::CollectOrdered;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use settings::join_token::NAMESPACE;
@@ -141,7 +142,7 @@ impl Ledger {
         });
         let archived = addresses.iter().flat_map(|address| self.archive.holders(*address));
         let all = recent.map(|(name, _)| name).chain(archived).chain(&self.archive.servers).chain(names);
-        Claims(all.filter_map(|name| Some((name.clone(), self.get(name)?.clone()))).collect())
+        Claims(all.filter_map(|name| Some((name.clone(), self.get(name)?.clone()))).collect_map())
     }
 
     /// Writes those of the claims that are new or have changed.
@@ -190,11 +191,12 @@ impl Ledger {
     async fn append_segments(&mut self, client: &Client, claims: Vec<(String, Claim)>) -> Result<()> {
         self.head.generation += 1;
         for chunk in claims.chunks(MAX_SEGMENT_CLAIMS) {
-            let text = serde_json::to_string(&Claims(chunk.iter().cloned().collect()))?;
+            let text = serde_json::to_string(&Claims(chunk.iter().cloned().collect_map()))?;
             // Two servers that race use one name only for the same content.
             let name =
                 format!("{HEAD}-{}-{}", self.head.generation, hex::encode(&Sha256::digest(&text)[..8]));
-            let labels = Some([(SEGMENT_LABEL.to_owned(), self.head.generation.to_string())].into());
+            let labels =
+                Some(ordered::btree_map([(SEGMENT_LABEL.to_owned(), self.head.generation.to_string())]));
             let metadata = ObjectMeta { labels, ..metadata(&name) };
             let segment = ConfigMap { immutable: Some(true), ..config_map(metadata, CLAIMS_KEY, text) };
             match client.create_without_response(&segment).await {
@@ -243,7 +245,7 @@ fn metadata(name: &str) -> ObjectMeta {
 }
 
 fn config_map(metadata: ObjectMeta, key: &str, text: String) -> ConfigMap {
-    ConfigMap { metadata, data: Some(BTreeMap::from([(key.to_owned(), text)])), ..ConfigMap::default() }
+    ConfigMap { metadata, data: Some(ordered::btree_map([(key.to_owned(), text)])), ..ConfigMap::default() }
 }
 
 fn decode<T: DeserializeOwned>(map: &ConfigMap, key: &str) -> Result<T> {

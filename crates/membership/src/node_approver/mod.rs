@@ -17,7 +17,7 @@ mod plan;
 mod tests;
 mod volume_policy;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -25,6 +25,7 @@ use api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequest
 use api::core::v1::Node;
 use client::{Client, Event, Informer, Kind as _, ListParams, Object as _, Patch, WorkQueue, optional};
 use machine::configs::membership::JoinedNodesConfig;
+use ordered::CollectOrdered;
 use process::world::World;
 use settings::Directory;
 use settings::data_dir::trial::Trial;
@@ -118,7 +119,7 @@ pub async fn workers(client: &Client) -> Result<BTreeSet<String>> {
         .all()
         .filter(|(_, claim)| claim.origin != Origin::Server)
         .map(|(name, _)| name.clone())
-        .collect())
+        .collect_set())
 }
 
 impl Approver {
@@ -162,7 +163,7 @@ impl Approver {
             }
         }
         names.extend(pending.iter().map(|(request, _)| request.node().to_owned()));
-        let addresses = pending.iter().flat_map(|(request, _)| request.addresses()).copied().collect();
+        let addresses = pending.iter().flat_map(|(request, _)| request.addresses()).copied().collect_set();
         let mut claims = ledger.relevant(&names, &addresses);
         self.add_own_claim(&mut claims)?;
         claims.mark_registered(|name| self.observer.nodes.store().get("", name).is_some());
@@ -219,7 +220,7 @@ impl Approver {
             let is_set =
                 |label: &str| node.metadata.labels.as_ref().is_some_and(|all| all.contains_key(label));
             let missing = labels.iter().filter(|(label, is_enabled)| *is_enabled && !is_set(label));
-            let missing = BTreeMap::from_iter(missing.map(|(label, _)| (*label, "true")));
+            let missing = ordered::btree_map(missing.map(|(label, _)| (*label, "true")));
             if !missing.is_empty() {
                 let patch = Patch::Merge(tree::json!({"metadata": {"labels": missing}}));
                 client

@@ -13,6 +13,7 @@ use client::{Client, Gvr, Informer, Key, Kind, ListParams, key_of, optional};
 use futures::future::try_join_all;
 use machine::configs::membership::JoinedNodesConfig;
 use node_link::address_conflicts::ready_status;
+use ordered::CollectOrdered;
 use process::world::World;
 use serde::Deserialize;
 use tokio::sync::Notify;
@@ -146,7 +147,7 @@ impl Observer {
     pub async fn all_nodes(&self) -> Result<Observed> {
         let nodes = self.client.dynamic(&Node::gvr()).list_metadata("", &ListParams::default()).await;
         let names = nodes.context("listing Nodes")?.items.into_iter().filter_map(|node| node.metadata.name);
-        Ok(Observed { nodes: names.map(|name| (name, Vec::new())).collect(), ..self.without_objects() })
+        Ok(Observed { nodes: names.map(|name| (name, Vec::new())).collect_map(), ..self.without_objects() })
     }
 
     /// The Nodes with these names, and everything that has one of these addresses.
@@ -203,7 +204,7 @@ async fn holders(informer: &Informer<AddressHolder>, addresses: &BTreeSet<IpAddr
     // The caller is dropped at shutdown.
     informer.wait_for_sync(&CancellationToken::new()).await;
     let found = informer.store().by_index_any(BY_ADDRESS, addresses.iter().map(IpAddr::to_string));
-    found.iter().map(|holder| key_of(&**holder)).collect()
+    found.iter().map(|holder| key_of(&**holder)).collect_set()
 }
 
 /// Without those that are nodes' addresses.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use ordered::CollectOrdered;
 
 /// Besides the servers, only a few monitoring systems connect to a kubelet.
 const MAX_CALLERS: usize = 16;
@@ -26,7 +27,7 @@ fn parse(table: &str, port: u16) -> BTreeSet<IpAddr> {
         parse_address(address)
             .filter(|ip| u16::from_str_radix(local_port, 16) == Ok(port) && !ip.is_unspecified())
     };
-    table.lines().filter_map(remote).collect()
+    table.lines().filter_map(remote).collect_set()
 }
 
 /// An address is printed as 32-bit words in the machine's byte order.

@@ -8,6 +8,7 @@ use api::core::v1::Pod;
 use kinds::volume_binding::claim_name;
 use kubelet::pod::{env, spec};
 use network::dns::{CUSTOM_NAME, CUSTOM_NAMESPACE};
+use ordered::CollectOrdered;
 use tree::{Value, json};
 
 use super::collection::{
@@ -98,7 +99,7 @@ fn needed(all: &Collections, pods: impl Iterator<Item = Pod>) -> BTreeSet<String
         Some(Kind::Single) | None => false,
         Some(_) => true,
     };
-    all.keys().filter(is_for_node).cloned().chain(pods.flat_map(|pod| references(all, &pod))).collect()
+    all.keys().filter(is_for_node).cloned().chain(pods.flat_map(|pod| references(all, &pod))).collect_set()
 }
 
 /// The keys of what stays in memory. Any pod may get the annotation later.
@@ -113,10 +114,10 @@ pub fn to_save(all: &Collections, node_name: &str) -> Collections {
     }
     let pods = pods_to_start(all, node_name);
     let names: BTreeSet<_> =
-        pods.iter().map(|pod| format!("{}/{}", spec::namespace(pod), spec::name(pod))).collect();
+        pods.iter().map(|pod| format!("{}/{}", spec::namespace(pod), spec::name(pod))).collect_set();
     let keys = needed(all, pods.into_iter()).into_iter();
     let mut saved: Collections =
-        keys.filter_map(|key| all.get(&key).map(|objects| (key, objects.clone()))).collect();
+        keys.filter_map(|key| all.get(&key).map(|objects| (key, objects.clone()))).collect_map();
     if let Some(pods) = saved.get_mut(&own_pods(node_name)) {
         pods.retain(|name, _| names.contains(name));
     }

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use client::{Body, TransportError};
 use http::Response;
 use http_body_util::BodyExt as _;
+use ordered::CollectOrdered;
 use tokio::sync::Notify;
 use tree::Value;
 
@@ -77,7 +78,7 @@ impl Recorder {
         let body = body.collect().await.map_err(|source| TransportError::Body { source })?.to_bytes();
         match serde_json::from_slice::<Value>(&body) {
             Ok(object) if *kind == Kind::Single => {
-                self.replace(key, *kind, kind.reduce(object).into_iter().collect())
+                self.replace(key, *kind, kind.reduce(object).into_iter().collect_map())
             }
             Ok(page) => self.add_page(key, *kind, &read.continue_token, &page),
             // The caller fails on it too.

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use jiff::Timestamp;
+use ordered::StableSort;
 
 use crate::{Directory, Settings};
 
@@ -77,7 +78,7 @@ pub fn entries(folder: &Path) -> Result<Vec<PathBuf>> {
         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
         read => read.with_context(|| format!("reading {}", folder.display()))?,
     };
-    paths.sort();
+    paths.stable_sort();
     Ok(paths)
 }
 

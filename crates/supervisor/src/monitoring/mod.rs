@@ -191,7 +191,7 @@ impl Monitoring {
             false => machine::node_address::within(self.config.pod_cidr),
         };
         let masqueraded = plan::masqueraded(&self.config, &ports).into_iter();
-        let redirects = BTreeMap::from_iter(masqueraded.filter_map(|it| Some((it, in_pod_network()?))));
+        let redirects = ordered::btree_map(masqueraded.filter_map(|it| Some((it, in_pod_network()?))));
         ports.extend(redirects.clone());
         self.redirects.store(Arc::new(redirects));
         if let Some(Admin { metrics, .. }) = &self.sources.admin {

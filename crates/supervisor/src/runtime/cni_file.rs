@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use linux::inotify::FileWatch;
 use machine::preflight;
+use ordered::StableSort;
 use pki::file::write_file;
 use serde::{Deserialize, Serialize};
 use settings::Directory;
@@ -149,7 +150,7 @@ pub fn configurations(folder: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
     let mut files: Vec<PathBuf> =
         entries.map(|entry| entry.path()).filter(|path| is_configuration(path) && !path.is_dir()).collect();
-    files.sort();
+    files.stable_sort();
     files
 }
 

@@ -11,6 +11,7 @@ use futures::StreamExt as _;
 use machine::{cgroups, container_runtime};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use ordered::CollectOrdered;
 use settings::options::ContainerRuntime;
 use settings::{Directory, Settings};
 use sha2::{Digest, Sha256};
@@ -105,7 +106,7 @@ fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 fn pod_uids(directory: &Directory) -> BTreeSet<String> {
     entries(&directory.kubelet().join("pods"))
         .filter_map(|pod| Some(pod.file_name()?.to_str()?.to_owned()))
-        .collect()
+        .collect_set()
 }
 
 /// Also true after a switch to another runtime, while containers of containerd remain.

@@ -73,7 +73,7 @@ pub async fn check(directory: &Directory, client: &cri::Client, backend: Backend
 }
 
 async fn run(directory: &Directory, client: &cri::Client, backend: &Backend) -> Result<(), cri::Error> {
-    let labels = BTreeMap::from([(LABEL.to_owned(), directory.id())]);
+    let labels = ordered::btree_map([(LABEL.to_owned(), directory.id())]);
     // A sandbox left by a crash would hold the name.
     remove(client, &labels).await?;
     let uses_systemd = match backend {
@@ -91,7 +91,7 @@ async fn run(directory: &Directory, client: &cri::Client, backend: &Backend) -> 
             attempt: 0,
         }),
         labels: labels.clone(),
-        annotations: [owner].into(),
+        annotations: ordered::btree_map([owner]),
         linux: Some(v1::LinuxPodSandboxConfig {
             // A parent that exists, so that nothing stays behind.
             cgroup_parent: if uses_systemd { "system.slice" } else { "/" }.into(),

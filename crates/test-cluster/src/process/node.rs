@@ -3,7 +3,6 @@
 //! Its root is `data/nodes/NAME/root`, so whatever a pod writes to a `hostPath` goes with the cluster. It has the host's
 //! programs, and nothing else of the host's files.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write as _;
 use std::net::IpAddr;
@@ -15,6 +14,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use anyhow::{Context, Result, ensure};
 use image_store::shared::{SERVICE_DIRECTORY, SHARED_DIRECTORY};
 use machine::test_node::{SHARED_IMAGES_VARIABLE, TEST_CLUSTER_VARIABLE};
+use ordered::CollectOrdered;
 use test_machine::mounts::{Mount, Source};
 use test_machine::{Interface, Invocation, Machine, MachineSpec};
 
@@ -49,7 +49,7 @@ pub fn invocation(spec: &ClusterSpec, words: Vec<String>) -> Invocation {
         [("PATH", PATH), ("HOME", "/root"), (TEST_CLUSTER_VARIABLE, "1"), (SHARED_IMAGES_VARIABLE, IMAGES)];
     let variables =
         variables.into_iter().chain((!spec.durable).then_some((linux::disk::NO_FSYNC_VARIABLE, "1")));
-    let environment = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    let environment = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect_map();
     Invocation { words, environment, directory: None }
 }
 
@@ -127,7 +127,7 @@ impl Node {
             ("/etc/hosts", around.hosts.clone()),
             ("/etc/resolv.conf", around.resolv_conf.clone()),
         ];
-        let files = BTreeMap::from(files.map(|(path, content)| (path.into(), content)));
+        let files = ordered::btree_map(files.map(|(path, content)| (path.into(), content)));
         Ok(MachineSpec { hostname: self.spec.name.clone(), root: Some(root), mounts, files })
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use ordered::CollectOrdered;
 use serde_json::Value;
 
 use crate::records::ReadyPods;
@@ -17,14 +18,14 @@ fn is_ready(pod: &Value) -> bool {
 fn containers(pod: &Value) -> BTreeSet<String> {
     items(&pod["status"]["containerStatuses"])
         .filter_map(|it| Some(it["containerID"].as_str()?.to_owned()))
-        .collect()
+        .collect_set()
 }
 
 pub fn ready_pods(list: &Value) -> ReadyPods {
     let ready = items(&list["items"]).filter(|pod| is_ready(pod));
     let containers =
         ready.filter_map(|pod| Some((pod["metadata"]["uid"].as_str()?.to_owned(), containers(pod))));
-    ReadyPods { containers: containers.collect() }
+    ReadyPods { containers: containers.collect_map() }
 }
 
 /// The pods that were ready in a snapshot, and are not yet again. Until its kubelet reports, a restored pod has the

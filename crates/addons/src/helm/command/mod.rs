@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result, bail};
 use apimachinery::percent;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use ordered::CollectOrdered;
 use tree::{Value, json};
 use url::Url;
 
@@ -76,7 +77,7 @@ pub fn proxy_environment() -> BTreeMap<String, String> {
             .into_iter()
             .find_map(|it| std::env::var(it).ok().filter(|it| !it.is_empty()))
     };
-    PROXY_VARIABLES.into_iter().filter_map(|name| Some((name.to_owned(), value(name)?))).collect()
+    PROXY_VARIABLES.into_iter().filter_map(|name| Some((name.to_owned(), value(name)?))).collect_map()
 }
 
 /// Without a source, the release is uninstalled. A static chart must have been read.
@@ -91,7 +92,7 @@ pub fn build(request: &Request, source: Option<Source>) -> Result<Invocation> {
         ("KUBECACHEDIR", format!("{SCRATCH}/kube")),
     ];
     let mut invocation = Invocation {
-        environment: environment.into_iter().map(|(name, value)| (name.to_owned(), value)).collect(),
+        environment: environment.into_iter().map(|(name, value)| (name.to_owned(), value)).collect_map(),
         deadline: 6 * request.timeout + Duration::from_secs(600),
         ..Invocation::default()
     };

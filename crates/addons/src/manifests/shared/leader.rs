@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::Result;
 use client::Client;
+use ordered::CollectOrdered;
 use settings::problems::{Problem, Problems};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -91,7 +92,7 @@ impl Term {
         let Stored { metadata, state } = store::load(&self.client).await?;
         self.fingerprint = state.fingerprint();
         if metadata.uid != self.uid {
-            self.applier = Applier::new(self.client.clone(), state.objects.iter().cloned().collect());
+            self.applier = Applier::new(self.client.clone(), state.objects.iter().cloned().collect_map());
             self.uid = metadata.uid;
         }
         if state.files.is_empty()
@@ -117,7 +118,7 @@ impl Term {
 
     async fn entries(&self, state: &State) -> Entries {
         let skipped = Vec::from_iter(state.files.keys().filter_map(|path| path.strip_suffix(SKIP)));
-        let mut entries = Entries::from_iter(skipped.iter().map(|path| ((*path).to_owned(), Entry::Skipped)));
+        let mut entries = ordered::btree_map(skipped.iter().map(|path| ((*path).to_owned(), Entry::Skipped)));
         for (path, file) in &state.files {
             if path.ends_with(SKIP) || skipped.iter().any(|skipped| Path::new(path).starts_with(skipped)) {
                 continue;

@@ -1,6 +1,6 @@
 //! Keeps the [`State`] and the files' bytes in Secrets, because manifests may hold Secrets themselves.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
 
 use anyhow::{Context, Result, ensure};
@@ -8,6 +8,7 @@ use api::ByteString;
 use api::core::v1::{ConfigMap, Secret};
 use api::meta::v1::ObjectMeta;
 use client::{Client, Event, Informer, Kind as _, ListParams, PartialObject};
+use ordered::CollectOrdered;
 use process::world::World;
 use tasks::Tasks;
 use tokio::sync::watch;
@@ -66,7 +67,7 @@ fn secret(metadata: ObjectMeta, key: &str, bytes: &[u8]) -> Result<Secret> {
     Ok(Secret {
         metadata: ObjectMeta { namespace: Some(NAMESPACE.to_owned()), ..metadata },
         type_: Some(TYPE.to_owned()),
-        data: Some(BTreeMap::from([(key.to_owned(), ByteString(encoder.finish()?))])),
+        data: Some(ordered::btree_map([(key.to_owned(), ByteString(encoder.finish()?))])),
         ..Secret::default()
     })
 }
@@ -120,12 +121,12 @@ pub async fn list_chunks(client: &Client) -> Result<BTreeMap<String, i64>> {
         client.dynamic(&Secret::gvr()).list_metadata(NAMESPACE, &ListParams::labels(CHUNK_LABEL)).await;
     let entry =
         |chunk: PartialObject| Some((chunk.metadata.name?, chunk.metadata.creation_timestamp?.0.as_second()));
-    Ok(listed.context("listing the Secrets of manifests")?.items.into_iter().filter_map(entry).collect())
+    Ok(listed.context("listing the Secrets of manifests")?.items.into_iter().filter_map(entry).collect_map())
 }
 
 pub async fn upload(client: &Client, version: &Version, bytes: &[u8]) -> Result<()> {
     for (name, chunk) in chunk_names(version).zip(bytes.chunks(CHUNK_BYTES)) {
-        let labels = Some(BTreeMap::from([(CHUNK_LABEL.to_owned(), String::new())]));
+        let labels = Some(ordered::btree_map([(CHUNK_LABEL.to_owned(), String::new())]));
         let (metadata, chunk) =
             (ObjectMeta { name: Some(name), labels, ..ObjectMeta::default() }, chunk.to_vec());
         let secret = linux::run_blocking(move || secret(metadata, CHUNK_KEY, &chunk)).await?;
@@ -154,7 +155,7 @@ pub async fn delete_unused(
     now: i64,
 ) -> Result<()> {
     let [was_used, is_used] = [before, after]
-        .map(|state| BTreeSet::from_iter(state.files.values().flat_map(|file| chunk_names(&file.current))));
+        .map(|state| ordered::btree_set(state.files.values().flat_map(|file| chunk_names(&file.current))));
     for (name, uploaded) in chunks.iter().filter(|(name, _)| !is_used.contains(*name)) {
         if was_used.contains(name) || now - uploaded > UPLOAD_SECONDS {
             match client.delete::<Secret>(NAMESPACE, name, &Default::default()).await {

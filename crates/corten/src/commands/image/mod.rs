@@ -14,6 +14,7 @@ use cri::containerd::Images;
 use cri::v1;
 use machine::container_runtime;
 use machine::resolve::data_dir_flag::DataDirFlag;
+use ordered::StableSort;
 use serde::Serialize;
 use settings::{Directory, Settings};
 
@@ -222,7 +223,7 @@ fn table(images: Vec<v1::Image>) -> String {
         let names = if image.repo_tags.is_empty() { vec!["<none>".to_owned()] } else { image.repo_tags };
         rows.extend(names.into_iter().map(|name| (name, id.clone(), image.size)));
     }
-    rows.sort();
+    rows.stable_sort();
     let width = rows.iter().map(|row| row.0.len()).max().unwrap_or(0).max("IMAGE".len());
     let mut text = format!("{:width$}  {:12}  {:>9}\n", "IMAGE", "ID", "SIZE");
     for (name, id, size) in rows {
@@ -250,7 +251,7 @@ fn json(images: Vec<v1::Image>) -> Result<String> {
         size,
     };
     let mut entries: Vec<ImageEntry> = images.into_iter().map(entry).collect();
-    entries.sort();
+    entries.stable_sort();
     Ok(serde_json::to_string_pretty(&entries)? + "\n")
 }
 

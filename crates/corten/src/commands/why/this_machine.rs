@@ -10,6 +10,7 @@ use jiff::Timestamp;
 use machine::certificates::worker;
 use machine::node_address;
 use machine::preflight::require_root;
+use ordered::StableSort;
 use process::world::World;
 use settings::data_dir::known_servers::KnownServers;
 use settings::data_dir::pid_file;
@@ -95,7 +96,7 @@ impl Machine {
             );
         }
         let mut responses = requests.join_all().await;
-        responses.sort_by_key(|(index, _)| *index);
+        responses.stable_sort_by_key(|(index, _)| *index);
         node.servers = responses.into_iter().map(|(_, response)| response).collect();
         Ok(node)
     }

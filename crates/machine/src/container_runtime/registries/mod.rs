@@ -15,6 +15,7 @@ use apimachinery::codec::yaml::{self, Scalars};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use cri::containerd::{Config, Credentials, Endpoint, Hosts, Tls};
+use ordered::CollectOrdered;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use settings::options::NodeOptions;
@@ -228,7 +229,7 @@ impl Entries {
     fn add_mirrors(&mut self, registry: String, entry: MirrorEntry) -> Result<()> {
         // k3s pastes a pattern into TOML, so its users double each backslash. No name has one to match.
         let unescape = |(pattern, to): (String, String)| (pattern.replace(r"\\", r"\"), to);
-        let rewrites = BTreeMap::from_iter(entry.rewrite.into_iter().flatten().map(unescape));
+        let rewrites = ordered::btree_map(entry.rewrite.into_iter().flatten().map(unescape));
         let rules = rewrites.iter().map(|(pattern, to)| (pattern.as_str(), to.as_str()));
         image_store::Rewrites::new(rules).map_err(|why| anyhow!("rewrite: {why}"))?;
         let mirror = |url: &String| Ok(MirrorUrl { rewrites: rewrites.clone(), ..mirror_url(url)? });
@@ -279,14 +280,18 @@ impl Entries {
             Hosts { mirrors: mirrors.collect(), server, tls: tls_of(registry) }
         };
         let fallback = hosts_of(DEFAULT);
-        let mut hosts: BTreeMap<String, Hosts> =
-            self.mirrors.keys().chain(self.tls.keys()).map(|name| (name.clone(), hosts_of(name))).collect();
+        let mut hosts: BTreeMap<String, Hosts> = self
+            .mirrors
+            .keys()
+            .chain(self.tls.keys())
+            .map(|name| (name.clone(), hosts_of(name)))
+            .collect_map();
         hosts.retain(
             |name, hosts| if name == DEFAULT { *hosts != Hosts::default() } else { *hosts != fallback },
         );
         // Those of "*" would go to public mirrors, and to any registry that a pod names.
         let named = self.credentials.iter().filter(|(name, _)| *name != DEFAULT);
-        let credentials = named.map(|(name, it)| (host_of(name).to_owned(), it.clone())).collect();
+        let credentials = named.map(|(name, it)| (host_of(name).to_owned(), it.clone())).collect_map();
         Registries { hosts, credentials }
     }
 }

@@ -41,7 +41,7 @@ pub async fn follow(directory: &Directory, client: &cri::Client, mut lists: watc
     let (problems, mut known) = (Problems::of(directory), BTreeSet::<String>::new());
     loop {
         let files = lists.borrow_and_update().clone();
-        let subjects = BTreeSet::from_iter(files.keys().map(|path| subject(path)));
+        let subjects = ordered::btree_set(files.keys().map(|path| subject(path)));
         known.difference(&subjects).for_each(|gone| problems.clear(gone));
         known = subjects;
         let pull_all = async {
