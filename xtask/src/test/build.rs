@@ -55,6 +55,7 @@ impl Artifact {
 pub fn all_targets() -> Result<BTreeMap<String, PathBuf>> {
     step("build, with clippy", || {
         let mut build = cargo(&["build", "--all-targets", "--message-format=json-render-diagnostics"]);
+        build.env("CARGO_BUILD_WARNINGS", "deny");
         // The compiler's allocator is a little faster with huge pages.
         build.env("MALLOC_CONF", "thp:always,metadata_thp:always");
         let messages = output(build.stderr(Stdio::inherit()))?;
