@@ -1,5 +1,5 @@
 //! Serves `/corten/v1/cluster/`: what the commands do as root on a server, for clients of the API such as the
-//! dashboard (docs/dashboard-cluster.md). The API server has authorized each request for its own resource.
+//! dashboard (docs/dev/endpoints.md). The API server has authorized each request for its own resource.
 //!
 //! **Invariants.**
 //! - No request gains its user more than RBAC would let it take: a user is added in the caller's name, and what is as

@@ -92,7 +92,7 @@ enum Command {
     Undo(commands::undo::Flags),
     /// Serve a web UI for a cluster, and print its link
     Dashboard(commands::dashboard::Flags),
-    /// Back up the whole cluster with its volumes, and restore it
+    /// Back up the cluster's objects, keys and local volumes, and restore them
     #[command(subcommand)]
     Backup(commands::backup::Command),
     /// List and move the volumes on the nodes' own disks

@@ -223,7 +223,7 @@ pub const RULES: &[(&str, Rule)] = &[
     ("node-internal-dns", Refused(NODE_NAMES)),
     ("node-registration-restrictions", Always("a machine cannot join with another node's address")),
     ("nonroot-devices", RefusedSwitch("set `runtime: containerd`, and `device_ownership_from_security_context` in a containerd drop-in")),
-    ("prefer-bundled-bin", AlwaysSwitch("no programs are bundled, and `corten check` tests the host's")),
+    ("prefer-bundled-bin", AlwaysSwitch("`corten check` tests the host's programs, and the tar archive adds missing ones")),
     ("rootless", RefusedSwitch("Corten needs root. To keep root out of a pod, give it `hostUsers: false`")),
     ("secrets-encryption-provider", Always("a new key is for `secretbox`, and an existing one keeps its provider. `encryption-provider-config` takes any other")),
     ("servicelb-blocked-ports", Refused("limit LoadBalancer Services with a ValidatingAdmissionPolicy, or give them addresses of their own with `load-balancer-pool`")),
