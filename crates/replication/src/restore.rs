@@ -220,7 +220,9 @@ fn check_added_keys(record: &ClusterRecord, keys: &Path, directory: &Directory) 
 /// CAs are compared by key, since their certificates are renewed.
 fn is_same_ca(own: &str, bundle: &str) -> bool {
     let keys = |pem| {
-        Vec::from_iter(certificates(pem).unwrap_or_default().iter().filter_map(|der| token::ca_hash(der)))
+        Vec::from_iter(
+            certificates(pem).unwrap_or_default().iter().filter_map(|der| join_token::ca_hash(der)),
+        )
     };
     keys(own).first().is_some_and(|key| keys(bundle).contains(key))
 }
