@@ -24,7 +24,7 @@ fn link_allocator_settings() {
 /// them. It is the default linker only on x86-64, and distributions' toolchains omit it.
 fn fold_identical_functions() {
     let variable = |name| std::env::var(name).unwrap_or_default();
-    if variable("PROFILE") != "release" {
+    if variable("OPT_LEVEL") == "0" {
         return;
     }
     let libraries = Command::new(variable("RUSTC")).args(["--print", "target-libdir"]).output();
