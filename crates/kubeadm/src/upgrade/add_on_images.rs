@@ -16,7 +16,7 @@ const VERSIONED_TAG: &str = "v1.36.2";
 pub async fn migrate(admin: &Client) -> Result<()> {
     let proxy = match admin.get::<DaemonSet>(SYSTEM, PROXY).await {
         Err(error) if error.is_not_found() => None,
-        found => found.context("reading the DaemonSet kube-proxy")?.spec,
+        found => Some(found.context("reading the DaemonSet kube-proxy")?.spec),
     };
     if proxy.is_some_and(|spec| has_versioned_image(&spec.template, PROXY)) {
         println!("[addons] Changing the image of {PROXY} to {}", add_on(PROXY));
@@ -25,7 +25,7 @@ pub async fn migrate(admin: &Client) -> Result<()> {
     }
     let dns = match admin.get::<Deployment>(SYSTEM, DNS).await {
         Err(error) if error.is_not_found() => None,
-        found => found.context("reading the Deployment cluster-dns")?.spec,
+        found => Some(found.context("reading the Deployment cluster-dns")?.spec),
     };
     if dns.is_some_and(|spec| has_versioned_image(&spec.template, DNS)) {
         println!("[addons] Changing the image of {DNS} to {}", add_on(DNS));
