@@ -250,9 +250,8 @@ pub fn install(lists: &[&[Package]]) -> Result<()> {
     let enabled = EnabledServices::list(Path::new("/etc"))?;
     let policy = ServicePolicy::deny_starts(Path::new("/usr/sbin/policy-rc.d"))?;
     let installed = run(policy.apply_to(&mut apt_install(&names)).stdout(Stdio::null()));
-    policy.restore()?;
-    enabled.disable_new_ones()?;
-    installed?;
+    let (restored, disabled) = (policy.restore(), enabled.disable_new_ones());
+    installed.and(restored).and(disabled)?;
     let missing = search.missing(lists);
     ensure!(missing.is_empty(), "still missing after the installation:\n{}", describe(&missing));
     Ok(())

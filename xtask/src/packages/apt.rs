@@ -92,7 +92,8 @@ impl Apt {
 
 fn mirror() -> Result<String> {
     let targets = ["indextargets", "--format", "$(REPO_URI)", "Origin: Debian", "Label: Debian"];
-    let mirrors = output(&mut command("apt-get", &targets))?;
+    // The machine's own package lists may have been deleted, as in most container images.
+    let mirrors = output(&mut Apt::new(oci::archive::architecture(), &[])?.command(&targets))?;
     Ok(mirrors.lines().next().context("apt has no Debian mirror")?.to_owned())
 }
 

@@ -51,6 +51,8 @@ pub fn take_down(which: &DataDirFlag, purge: &PurgeFlags, max_grace: Option<Dura
     let is_present = settings.is_some() || service.is_some() || directory.is_joining();
     if is_present {
         require_root("stopping containers")?;
+        // Its remedy needs the process that would be stopped next.
+        machine::container_runtime::builtin::refuse_obsolete_monitor(&directory)?;
     }
     // While the API server still runs.
     let purge = purge.confirm(which, settings.as_ref())?;

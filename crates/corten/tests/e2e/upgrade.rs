@@ -43,6 +43,12 @@ fn a_start_and_the_check_of_an_upgrade_refuse_an_obsolete_monitor() {
     a.corten(&["config", "preview", "--"], &[]).fails().has(&[REMEDY]);
     assert_eq!(files(), before);
     std::fs::remove_file(socket).unwrap();
+
+    a.corten(&["up"], &["--detach"]).ok();
+    let socket = mock_obsolete_monitor(a);
+    a.corten(&["down"], &[]).fails().has(&[REMEDY]);
+    a.corten(&["status"], &[]).ok();
+    std::fs::remove_file(socket).unwrap();
 }
 
 #[test]

@@ -10,7 +10,7 @@ use oci::components::{DNS, LOCAL_REPOSITORY, add_on};
 use crate::objects::SYSTEM;
 
 const PROXY: &str = "kube-proxy";
-const VERSIONED_TAG: &str = "v1.36.2";
+pub const VERSIONED_TAG: &str = "v1.36.2";
 
 /// Gives each the image that stands for the node's program. Any other image is the user's choice, and stays.
 pub async fn migrate(admin: &Client) -> Result<()> {

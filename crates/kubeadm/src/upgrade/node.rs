@@ -118,7 +118,7 @@ async fn remove_old_images(plan: &Plan<'_>) -> Result<()> {
     let containers = client.list_containers(None).await?;
     let is_old = |name: &String| {
         name.starts_with(LOCAL_REPOSITORY)
-            && name.contains(BUILD_MARK)
+            && (name.contains(BUILD_MARK) || name.ends_with(super::add_on_images::VERSIONED_TAG))
             && !manifests.iter().any(|change| change.old.contains(name) || change.new.contains(name))
     };
     for image in client.list_images().await? {
