@@ -6,7 +6,7 @@ use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, SanType};
 use settings::join_token::{K3S_GROUP, KUBEADM_GROUP, NODE_GROUP};
 use tree::json;
 
-use super::plan::{Claim, Claims, Decision, JOIN_SECONDS, Observed, Origin, Request};
+use super::plan::{Claim, Claims, Decision, JOIN_SECONDS, Observed, Request};
 
 const NOW: i64 = 10_000;
 

@@ -1,6 +1,6 @@
 //! Both kubeadms with their default settings, over the machine's own containerd and systemd.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 
 use super::guest::{Guest, eventually};
 use super::{Scenario, cluster};
