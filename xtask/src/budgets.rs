@@ -14,8 +14,12 @@ const FILE: &str = "budgets.toml";
 /// The pages for users. `docs/reference` is generated, and the other directories are for developers.
 const MANUAL_DIRECTORIES: [&str; 2] = ["docs", "docs/compatibility"];
 
-/// The one crate that may decode k8s-openapi's structs: docs/decisions/0009-size.md.
-const DECODING_CRATE: &str = "api";
+/// The structs of k8s-openapi that have large decoders: docs/decisions/0009-size.md.
+const LARGE_STRUCTS: [&str; 7] =
+    ["Container", "NodeStatus", "PersistentVolumeSpec", "PodSpec", "PodStatus", "ServiceSpec", "Volume"];
+
+/// `api` compiles those decoders, the program has the symbols of all crates, and the test kit is no part of it.
+const CRATES_WITH_DECODERS: [&str; 3] = ["api", "corten", "testkit"];
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
@@ -70,9 +74,11 @@ pub fn check_code(files: &BTreeMap<String, PathBuf>) -> Result<()> {
     for (name, file) in files {
         let listing = symbols(file)?;
         kilobytes.insert(name.clone(), functions(&listing).map(|(size, _)| size).sum::<u64>().div_ceil(1000));
-        // The program has the symbols of all crates.
-        if name != DECODING_CRATE && name != "corten" {
-            let decoder = functions(&listing).find_map(|(_, symbol)| decoded_struct(symbol));
+        let mut decoded = functions(&listing).filter_map(|(_, symbol)| decoded_struct(symbol));
+        let decoder = decoded.find(|name| LARGE_STRUCTS.contains(&name.as_str()));
+        if name == "api" {
+            ensure!(decoder.is_some(), "decoders are no longer recognized by their symbols");
+        } else if !CRATES_WITH_DECODERS.contains(&name.as_str()) {
             decoders.extend(decoder.map(|decoded| format!("{name} has a decoder of its own for {decoded}")));
         }
     }
@@ -113,7 +119,8 @@ fn decoded_struct(symbol: &str) -> Option<String> {
     }
     let name = format!("{:#}", rustc_demangle::demangle(symbol));
     let (decoded, rest) = name.strip_prefix("<<k8s_openapi::")?.split_once(" as ")?;
-    rest.contains("de::Deserialize>::deserialize::Visitor").then(|| decoded.to_owned())
+    rest.contains("de::Deserialize>::deserialize::Visitor")
+        .then(|| decoded.rsplit("::").next().unwrap_or(decoded).to_owned())
 }
 
 #[cfg(test)]

@@ -7,8 +7,9 @@
 pub mod client;
 pub mod connection;
 pub mod content;
+pub mod pod_list;
 mod receive;
-pub mod server;
+mod server;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -42,6 +43,7 @@ enum Request {
     /// those files are read.
     Capture {
         volumes: Vec<(Handle, Vec<usize>)>,
+        #[serde(with = "pod_list")]
         pods: Vec<Pod>,
         timeout: Duration,
     },
