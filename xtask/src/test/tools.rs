@@ -12,6 +12,9 @@ use crate::packages::{self, Package, conda, kubectl};
 use crate::run::{command, output, run, step, tools};
 use crate::{release, web};
 
+/// For a machine that has none.
+const NEXTEST: &str = "cargo-nextest@0.9.143";
+
 /// The variables by which tests find their tools.
 pub type Variables = BTreeMap<&'static str, OsString>;
 
@@ -133,7 +136,7 @@ fn install_nextest(variables: &mut Variables) -> Result<()> {
     }
     // It mostly waits for the tests, so optimizing it would cost more time than it saves.
     let install = ["install", "--quiet", "--locked", "--debug", "--config=profile.dev.debug=false", "--root"];
-    run(command("cargo", &install).arg(prefix).arg("cargo-nextest"))
+    run(command("cargo", &install).arg(prefix).arg(NEXTEST))
 }
 
 fn install_kubectls(variables: &mut Variables) -> Result<()> {
