@@ -106,12 +106,14 @@ export function checkRules(page, theme, { onlyContrast = false } = {}) {
 function beginTabbing() {
   const { CONTROLS, visible, describe, ancestors } = window.checks;
   // The arrow keys choose among radio buttons and options.
-  const controls = visible(CONTROLS).filter(
-    (one) =>
-      !one.matches(
-        ":disabled, [type=radio]:not(:checked), [role=option], main, [tabindex='-1']:not(a, button, input, select)",
-      ),
-  );
+  const listControls = () =>
+    visible(CONTROLS).filter(
+      (one) =>
+        !one.matches(
+          ":disabled, [type=radio]:not(:checked), [role=option], main, [tabindex='-1']:not(a, button, input, select)",
+        ),
+    );
+  const controls = listControls();
   const looksClickable = (one) => getComputedStyle(one).cursor === "pointer";
   const faults = visible("*")
     .filter((one) => looksClickable(one) && !looksClickable(one.parentElement) && !one.matches(`${CONTROLS}, label`))
@@ -125,7 +127,7 @@ function beginTabbing() {
   if (document.querySelector("dialog[open]:not(:modal)")) faults.push("a dialog is not modal");
   document.activeElement.blur();
   const unvisited = new Map(controls.map((one) => [one, frameOf(one)]));
-  window.tabbing = { unvisited, faults, frameOf };
+  window.tabbing = { unvisited, faults, frameOf, listControls };
   controls[0]?.focus({ focusVisible: true });
   return controls.length;
 }
@@ -158,7 +160,8 @@ function inspectFocus() {
   }
   // Live pages replace elements.
   const left = [...unvisited.keys()].filter((one) => one.checkVisibility() && !one.disabled);
-  return { left: left.map(describe), faults, isTerminal: element.localName === "iframe" };
+  const isLast = element === window.tabbing.listControls().at(-1);
+  return { left: left.map(describe), faults, isLast, isTerminal: element.localName === "iframe" };
 }
 
 /** Tab reaches every control, which is then in sight and shows the focus. No control keeps the focus. */
@@ -176,13 +179,14 @@ async function tabThrough(page) {
     await page.keyboard.press(key);
     state = await page.evaluate(inspectFocus);
   };
-  // Areas that scroll are stops too.
-  for (let presses = 0; state.left.length && !state.isTerminal && presses < 2 * count + 5; presses++)
-    await press("Tab");
-  // The shell gets Tab. After the last control, Tab would go to the browser's own, and stay there.
+  // Areas that scroll are stops too. After the last control, Tab would go to Firefox's own, and the keys would stay there.
+  const goesOn = () => state.left.length && !state.isLast && !state.isTerminal;
+  for (let presses = 0; goesOn() && presses < 2 * count + 5; presses++) await press("Tab");
+  // The shell gets Tab.
   if (state.isTerminal) await press("Shift+Tab");
   return [
     ...state.faults,
+    ...((await page.evaluate(() => document.hasFocus())) ? [] : ["the focus has left the page"]),
     ...state.left.map((control) => `Tab does not reach ${control}`),
     ...(state.isTerminal ? ["the keyboard cannot leave the terminal"] : []),
   ];
