@@ -82,8 +82,8 @@ pub const PARTS: &[Part] = &[
         what: "rollouts, and upgrades from the previous release",
         tools: &[Tool::PreviousRelease],
         work: Work::Tests {
-            moved: &["binary(e2e) and test(previous_release)"],
-            long_forms: &["binary(e2e) and test(/^rollout::/)"],
+            moved: &["binary(e2e) and (test(previous_release) or test(/^rollout::/))"],
+            long_forms: &[],
         },
     },
     Part {
@@ -91,14 +91,24 @@ pub const PARTS: &[Part] = &[
         what: "with upstream's kubeadm, kubelet and kubectl, with Helm and with S3; imports",
         tools: &[Tool::Kubeadm, Tool::Helm, Tool::S3Server, Tool::OldKubectl],
         work: Work::Tests {
-            moved: &[
-                "binary(e2e) and test(/^(import|helm|s3|testing_examples)::/)",
-                "binary(e2e) and test(/^(kubeadm::three_|mixed_nodes::(upstreams|cortens)_)/)",
-            ],
+            moved: &["binary(e2e) and test(/^(import|helm|s3|testing_examples|kubeadm|mixed_nodes)::/)"],
             long_forms: &[
-                "binary(e2e) and test(/^(kubeadm|kubectl|streaming|application)::/)",
+                "binary(e2e) and test(/^(kubectl|streaming|application)::/)",
                 "package(apiserver) and test(=kubectl::kubectl)",
             ],
+        },
+    },
+    Part {
+        name: "recovery",
+        what: "crashes, lost machines, replaced keys and failing drivers",
+        tools: &[],
+        work: Work::Tests {
+            moved: &[
+                "binary(e2e) and test(/^(crash|disaster|boot_without_server)::/)",
+                "binary(e2e) and test(/^servers::(a_witness_votes|servers_renew)/)",
+                "binary(e2e) and test(/^(key_rotation::every_key|csi::every_step)/)",
+            ],
+            long_forms: &[],
         },
     },
     Part {
