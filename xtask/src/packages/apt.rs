@@ -92,8 +92,13 @@ impl Apt {
 
 fn mirror() -> Result<String> {
     let targets = ["indextargets", "--format", "$(REPO_URI)", "Origin: Debian", "Label: Debian"];
-    // The machine's own package lists may have been deleted, as in most container images.
-    let mirrors = output(&mut Apt::new(oci::archive::architecture(), &[])?.command(&targets))?;
+    let list_mirrors = || output(&mut command("apt-get", &targets));
+    let mut mirrors = list_mirrors()?;
+    // Most container images have no package lists.
+    if mirrors.is_empty() {
+        output(&mut command("apt-get", &["update", "-qq"]))?;
+        mirrors = list_mirrors()?;
+    }
     Ok(mirrors.lines().next().context("apt has no Debian mirror")?.to_owned())
 }
 

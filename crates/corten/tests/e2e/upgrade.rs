@@ -42,7 +42,7 @@ fn a_start_and_the_check_of_an_upgrade_refuse_an_obsolete_monitor() {
     a.corten(&["restart"], &[]).fails().has(&[REMEDY]);
     a.corten(&["config", "preview", "--"], &[]).fails().has(&[REMEDY]);
     assert_eq!(files(), before);
-    std::fs::remove_file(socket).unwrap();
+    std::fs::remove_dir_all(socket.ancestors().nth(2).unwrap()).unwrap();
 
     a.corten(&["up"], &["--detach"]).ok();
     let socket = mock_obsolete_monitor(a);
