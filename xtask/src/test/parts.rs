@@ -133,7 +133,7 @@ pub const PARTS: &[Part] = &[
         work: Work::Tests {
             moved: &[],
             long_forms: &[
-                "package(etcd) and (kind(example) or test(/^(crash|renewals)::/))",
+                "package(etcd) and (kind(example) or test(/^it::(crash|renewals)::/))",
                 "(package(image-store) or package(runtime)) and test(/^differential::/)",
                 "package(testkit) and test(/^simulation::/)",
                 "package(usage) and test(a_day_of_a_hundred_pods)",
