@@ -37,9 +37,13 @@ impl Sample {
 
     /// The first start, which must keep the old settings as the way back.
     fn migrate(&self, format: u32) {
-        self.sh("corten up --detach").ok();
+        self.start();
         self.sh("cat $D/cluster.json").ok().has(&["\"format\": 3"]);
         self.sh(&format!("cmp original/cluster.json $D/corten.state/cluster.format-{format}.json")).ok();
+    }
+
+    fn start(&self) {
+        self.sh("corten up --detach").ok();
         self.sh("head -n 1 $D/containerd/certs.d/docker.io/hosts.toml | grep '^#'").ok();
         self.sh("cat $D/containerd/certs.d/docker.io/hosts.toml").ok().has(&["http://127.0.0.1:5000"]);
     }
@@ -50,7 +54,9 @@ impl Sample {
         let line = r#"{range .items[*]}{.kind} {.metadata.name} {.metadata.uid}{"\n"}{end}"#;
         let (before, after) = (self.record("uids"), self.sh(&format!("{get} -o jsonpath='{line}'")).ok().out);
         let present: BTreeSet<&str> = after.lines().collect();
-        let missing = Vec::from_iter(before.lines().filter(|object| !present.contains(object)));
+        // The CA's bundle gets another name when the sample's CA certificate is renewed.
+        let lasting = before.lines().filter(|object| !object.starts_with("ClusterTrustBundle "));
+        let missing = Vec::from_iter(lasting.filter(|object| !present.contains(object)));
         assert!(before.lines().count() > 100 && missing.is_empty(), "{missing:#?}");
 
         let before = without_status(serde_json::from_str(&self.record("objects.json")).unwrap());
@@ -62,13 +68,12 @@ impl Sample {
     fn assert_credentials(&self) {
         step("the keys are the same, and a token and a client certificate of the release are valid");
         self.sh("for key in ca.key sa.key; do cmp original/pki/$key $D/pki/$key; done").ok();
-        let get = "curl -fsS --cacert $D/pki/ca.crt https://127.0.0.1:6443/api/v1/namespaces/shop/configmaps/prices";
-        self.sh(get).fails().has(&["403"]);
+        self.sh(GET_PRICES).fails().has(&["403"]);
         for credential in [
             "-H \"Authorization: Bearer $(cat record/token)\"",
             "--cert record/reader.crt --key record/reader.key",
         ] {
-            self.sh(&format!("{get} {credential}")).ok().has(&["4 €"]);
+            self.sh(&format!("{GET_PRICES} {credential}")).ok().has(&["4 €"]);
         }
     }
 
@@ -113,6 +118,17 @@ impl Sample {
         self.sh("corten history -n shop configmap/prices").ok().has(&["3 €", "4 €"]);
     }
 
+    fn assert_default_features(&self) {
+        step("the runtime, the Ingress and the manifests work as before");
+        self.assert_settings(&["runtime builtin", "pod-network auto", "disable -"]);
+        self.sh(RUNTIME).ok().has(&["corten://"]);
+        let get = format!("curl -fsS --max-time 2 http://{SERVER_IP}/");
+        eventually("the Ingress is served", || self.sh(&get).is("stored"));
+        self.sh("sed -i 's/}$/, data: {key: changed}}/' $D/manifests/own.yaml").ok();
+        let get = "corten kubectl get configmap from-manifest -o jsonpath={.data.key}";
+        eventually("the changed manifest is applied", || self.sh(get).is("changed"));
+    }
+
     /// Each is `KEY VALUE`, as `corten config show` has it.
     fn assert_settings(&self, expected: &[&str]) {
         self.sh("corten config show | tr -s ' '").ok().has(expected);
@@ -132,6 +148,8 @@ fn without_status(mut list: serde_json::Value) -> Vec<serde_json::Value> {
 }
 
 const SERVER_IP: &str = "192.168.77.11";
+const GET_PRICES: &str =
+    "curl -fsS --cacert $D/pki/ca.crt https://127.0.0.1:6443/api/v1/namespaces/shop/configmaps/prices";
 const RUNTIME: &str =
     "corten kubectl get node node-11 -o jsonpath={.status.nodeInfo.containerRuntimeVersion}";
 
@@ -172,16 +190,7 @@ fn a_server_of_0_2_0_keeps_its_data_and_runs_what_it_ran() {
     server.assert_credentials();
     server.until_volume_is_served(SERVER_IP);
     server.assert_history();
-
-    step("the runtime, the Ingress and the manifests work as before");
-    server.assert_settings(&["runtime builtin", "pod-network auto", "disable -"]);
-    server.sh(RUNTIME).ok().has(&["corten://"]);
-    let get = format!("curl -fsS --max-time 2 http://{SERVER_IP}/");
-    eventually("the Ingress is served", || server.sh(&get).is("stored"));
-    server.sh("sed -i 's/}$/, data: {key: changed}}/' $D/manifests/own.yaml").ok();
-    let get = "corten kubectl get configmap from-manifest -o jsonpath={.data.key}";
-    eventually("the changed manifest is applied", || server.sh(get).is("changed"));
-
+    server.assert_default_features();
     server.assert_second_start_changes_nothing();
     server.assert_snapshot_restores();
 }
@@ -193,6 +202,67 @@ fn a_replicated_server_and_a_worker_of_0_2_0_keep_their_data() {
     let worker = Sample::unpack(&switch, 13, "0.2.0-worker");
     server.migrate(2);
     worker.migrate(1);
+    assert_cluster_works(&server, &worker);
+}
+
+#[test]
+fn a_server_of_0_3_0_keeps_its_data_and_runs_what_it_ran() {
+    let Some(switch) = Switch::new() else { return };
+    let server = Sample::unpack(&switch, 11, "0.3.0-server");
+    server.start();
+    // Its Secrets are encrypted with a rotated key.
+    server.assert_objects();
+    server.assert_credentials();
+    server.until_volume_is_served(SERVER_IP);
+    server.assert_history();
+    server.assert_default_features();
+
+    step("the cluster's settings, a user and an operation are still there");
+    server.assert_settings(&["snapshot-retention 7 cluster"]);
+    server.sh(&format!("{GET_PRICES} -H \"Authorization: Bearer $(cat record/user-token)\"")).ok();
+    let operation = "corten kubectl get --raw /corten/v1/cluster/backups/$(cat record/operation)";
+    assert_eq!(server.sh(operation).ok().json()["state"], "succeeded");
+
+    server.assert_second_start_changes_nothing();
+    server.assert_snapshot_restores();
+
+    step("the state that the release has kept comes back, with a Secret from before the key rotation");
+    let restore = "corten snapshot restore $D/corten.kept/$(ls original/corten.kept)";
+    server.sh(&format!("corten down --grace-period 0; {restore}; corten up --detach")).ok();
+    let secret = "corten kubectl get secret only-in-kept-state -o jsonpath={.data.key} | base64 -d";
+    assert_eq!(server.sh(secret).ok().out, "kept");
+}
+
+#[test]
+fn a_backup_of_0_3_0_restores_a_bare_machine() {
+    let Some(switch) = Switch::new() else { return };
+    let server = Sample::unpack(&switch, 11, "0.3.0-server");
+    server.sh("mv $D/images .; rm -r $D; mkdir $D; mv images $D").ok();
+    let repository = "--repository $PWD/original/backups --password-file $PWD/original/backup-password";
+    server.sh(&format!("corten backup verify {repository}; corten backup restore {repository}")).ok();
+    server.assert_objects();
+    server.assert_credentials();
+    server.until_volume_is_served(SERVER_IP);
+}
+
+#[test]
+fn a_replicated_server_and_a_worker_of_0_3_0_keep_their_data() {
+    let Some(switch) = Switch::new() else { return };
+    let server = Sample::unpack(&switch, 11, "0.3.0-replicated-server");
+    let worker = Sample::unpack(&switch, 13, "0.3.0-worker");
+    server.start();
+    worker.start();
+    assert_cluster_works(&server, &worker);
+
+    step("the manifests folder is still known, so a file that is removed from it loses its object");
+    server.sh("corten kubectl get configmap from-manifest").ok();
+    let identity = "corten.state/manifests-folder.v1.json";
+    server.sh(&format!("cmp original/{identity} $D/{identity}; rm $D/manifests/own.yaml")).ok();
+    let get = "corten kubectl get configmap from-manifest --ignore-not-found";
+    eventually("the object is deleted", || server.sh(get).is(""));
+}
+
+fn assert_cluster_works(server: &Sample, worker: &Sample) {
     server.assert_objects();
     server.assert_credentials();
     server.assert_history();

@@ -29,9 +29,33 @@ extend_certificates() {
   done
 }
 
+# Leaves a kept state, a rollout, a rotated key and a user. Since 0.3.0.
+administer() {
+  corten snapshot save /run/empty.db
+  kubectl create secret generic only-in-kept-state --from-literal key=kept
+  corten down; corten snapshot restore /run/empty.db; corten up --detach
+  (umask 077; echo sample >$DATA/backup-password)
+  corten config set snapshot-retention=7 backup-repository=$DATA/backups backup-password-file=$DATA/backup-password
+  corten certificate rotate --encryption-key
+  mkdir -p $RECORD
+  # The CA certificate in the kubeconfig expires, and the token does not.
+  corten user add maria --role view | grep -oP 'token: \K.*' >$RECORD/user-token
+}
+
+# Backs up as the Cluster page does, which leaves an operation. Since 0.3.0.
+back_up() {
+  local id operation
+  id=$(kubectl create --raw /corten/v1/cluster/backups -f - <<<'{}' | grep -oP '"id": *"\K[^"]+')
+  while operation=$(kubectl get --raw "/corten/v1/cluster/backups/$id"); [[ $operation = *'"state":"running"'* ]]; do
+    sleep 1
+  done
+  [[ $operation = *'"state":"succeeded"'* ]] || { echo "$operation" >&2; exit 1; }
+  echo "$id" >$RECORD/operation
+}
+
 # Stores what a user would, and records it as this release returns it.
 fill() {
-  mkdir $RECORD; cd $RECORD
+  mkdir -p $RECORD; cd $RECORD
   mkdir -p $DATA/manifests
   echo '{apiVersion: v1, kind: ConfigMap, metadata: {name: from-manifest, namespace: default}}' >$DATA/manifests/own.yaml
   kubectl apply -f "$HERE/objects.yaml"
@@ -56,13 +80,15 @@ fill() {
   kubectl get "$kinds" -A -l sample -o json >objects.json
 }
 
-# pack FILE: leaves out images, containers, logs and the reserve of disk space.
+# pack FILE: leaves out images, containers, logs and the reserve of disk space. The POSIX format keeps exact file
+# times, without which a manifest would count as changed.
 pack() {
   corten down
   mkdir -p $RECORD; cd /var/lib
   find corten \( -path 'corten/images/*' -o -path 'corten/logs/*' -o -name corten.runtime -o -name corten.reserve \
     -o -path corten/cni/bin -o -type s -o -path 'corten/containerd/*' ! -path '*/certs.d*' \) -prune -o -print | sort |
-    tar --create --sparse --numeric-owner --no-recursion --files-from - --recursion -C /run sample | zstd -19 -f -o "$1"
+    tar --create --format=posix --pax-option=delete=atime,delete=ctime --sparse --numeric-owner \
+      --no-recursion --files-from - --recursion -C /run sample | zstd -19 -f -o "$1"
 }
 
 "$@"
