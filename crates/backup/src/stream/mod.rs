@@ -7,9 +7,9 @@
 pub mod client;
 pub mod connection;
 pub mod content;
-pub mod pod_list;
+mod pod_list;
 mod receive;
-mod server;
+pub mod server;
 
 use std::path::PathBuf;
 use std::time::Duration;
