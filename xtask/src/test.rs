@@ -61,7 +61,7 @@ pub fn run(args: &[String]) -> Result<()> {
 
 fn announce(options: &Options) {
     println!(
-        "On two cores, a first run takes up to 40 minutes, and each part of --full up to 30 more, besides its builds."
+        "On two cores, a first run takes up to an hour, and each part of --full up to 30 minutes more, besides its builds."
     );
     let of_parts = options.parts.iter().flat_map(|part| part.tools);
     tools::announce(&Vec::from_iter(tools::BASIC.iter().chain(of_parts).copied()));
