@@ -27,7 +27,7 @@ pub fn run(args: Vec<String>) -> Result<()> {
     let lists: &[_] =
         if sample { &[packages::BUILTIN_RUNTIME, packages::SAMPLE] } else { &[packages::BUILTIN_RUNTIME] };
     println!(
-        "This builds Corten, which takes up to 20 minutes on two cores, and starts a cluster in {}.",
+        "This builds Corten, which takes up to 25 minutes on two cores, and starts a cluster in {}.",
         data.display()
     );
     packages::announce(lists);
