@@ -32,7 +32,12 @@ export function launchFirefox(executablePath) {
   return firefox.launch({
     channel: "moz-firefox",
     executablePath,
-    firefoxUserPrefs: QUIET_FIREFOX,
+    // The panel that a download opens would take the focus from the page.
+    firefoxUserPrefs: {
+      ...QUIET_FIREFOX,
+      "browser.download.alwaysOpenPanel": false,
+      "browser.download.panel.shown": true,
+    },
     // Without it, a release ignores `services.settings.server`.
     env: { ...process.env, MOZ_REMOTE_SETTINGS_DEVTOOLS: "1" },
   });
