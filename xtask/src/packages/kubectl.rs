@@ -13,7 +13,7 @@ use crate::run::{output, tools};
 /// The version that Corten follows, and the one before, with which the comparison leaves some lines out.
 const COMPARABLE_VERSIONS: [&str; 2] = ["v1.37.", "v1.36."];
 
-/// A directory for `PATH` whose `kubectl` is Debian 13's. Tests look beside it for other versions.
+/// A directory for `PATH` whose `kubectl` is Debian 13's.
 pub fn directory() -> Result<PathBuf> {
     let program = tools().join("kubectl/kubectl");
     if !program.exists() {
