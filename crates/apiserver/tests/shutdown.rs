@@ -6,7 +6,8 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use http::header;
 use http_body_util::{BodyExt as _, Full};
-use hyper_util::rt::TokioIo;
+use hyper::client::conn::{http1, http2};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
@@ -54,7 +55,7 @@ async fn who_comes_late_is_sent_away_while_a_watch_is_left() {
     for (path, code, retry) in [(WATCH, 429, Some("5")), ("/api", 429, Some("5")), ("/livez/ping", 200, None)]
     {
         let stream = TokioIo::new(connect(&authority, address, "http/1.1").await);
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.unwrap();
+        let (mut sender, connection) = http1::handshake(stream).await.unwrap();
         tokio::spawn(connection);
         let review_request = request("GET", path).body(Full::<Bytes>::default()).unwrap();
         let response = sender.send_request(review_request).await.unwrap();
@@ -64,6 +65,31 @@ async fn who_comes_late_is_sent_away_while_a_watch_is_left() {
     }
     drop(watch);
     serving.await.unwrap();
+}
+
+#[tokio::test]
+async fn the_first_request_of_a_new_connection_is_served_after_the_shutdown_has_begun() {
+    for protocol in ["http/1.1", "h2"] {
+        let (authority, shutdown) = (Authority::new(), CancellationToken::new());
+        let w = World::with(access::config(false));
+        let (address, serving) = listen(&w, &authority, &shutdown).await;
+        let stream = TokioIo::new(connect(&authority, address, protocol).await);
+        shutdown.cancel();
+        while TcpStream::connect(address).await.is_ok() {}
+
+        let ping = request("GET", "/livez/ping").body(Full::<Bytes>::default()).unwrap();
+        let response = if protocol == "h2" {
+            let (mut sender, connection) = http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+            tokio::spawn(connection);
+            sender.send_request(ping).await
+        } else {
+            let (mut sender, connection) = http1::handshake(stream).await.unwrap();
+            tokio::spawn(connection);
+            sender.send_request(ping).await
+        };
+        assert_eq!(response.expect(protocol).into_body().collect().await.unwrap().to_bytes(), "ok");
+        serving.await.unwrap();
+    }
 }
 
 #[tokio::test]

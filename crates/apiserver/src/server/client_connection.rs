@@ -18,7 +18,7 @@ use shedding::Stream;
 use tokio::{
     io::{self, AsyncWriteExt},
     runtime::Handle,
-    time::{Instant, sleep, timeout, timeout_at},
+    time::{Instant, sleep_until, timeout, timeout_at},
 };
 use tokio_rustls::server::TlsStream;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
@@ -35,8 +35,9 @@ use crate::state::ApiServer;
 
 /// A client that has not finished its TLS handshake by then is dropped (Go's server: 10 s).
 const HANDSHAKE: Duration = Duration::from_secs(10);
-/// How long after the start of the shutdown a client that has begun its handshake may send its first request.
-const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(1);
+/// A shutdown waits for the first request of a connection until it is this old, as Go's server does. A client does not
+/// repeat a write on a connection that was closed without a GOAWAY.
+const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(5);
 /// A connection that has sent no request by then is closed. An HTTP/2 connection that has had no stream for
 /// this long gets a GOAWAY.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -58,17 +59,9 @@ const STREAM_WINDOW: u32 = 256 << 10;
 const CONNECTION_WINDOW: u32 = STREAM_WINDOW * MAX_STREAMS;
 
 /// Runs the TLS handshake. A plain HTTP client gets the error text of Go's server, which users search for.
-async fn handshake(
-    tls: &ServerConfig,
-    mut stream: Stream,
-    shutdown: &CancellationToken,
-) -> io::Result<TlsStream<ReadAhead<Stream>>> {
+async fn handshake(tls: &ServerConfig, mut stream: Stream) -> io::Result<TlsStream<ReadAhead<Stream>>> {
     let mut first = [0];
-    tokio::select! {
-        biased;
-        peeked = stream.socket().peek(&mut first) => peeked?,
-        () = shutdown.cancelled() => return Err(io::Error::other("the client has sent nothing by the shutdown")),
-    };
+    stream.socket().peek(&mut first).await?;
     // An HTTP method starts with a letter; a TLS record never does.
     if !first[0].is_ascii_uppercase() {
         return tls::accept(tls, ReadAhead::new(stream)).await;
@@ -82,8 +75,7 @@ async fn handshake(
     Err(io::Error::other("the client sent plain HTTP to the HTTPS port"))
 }
 
-/// Serves a connection, and its requests on the `ordinary` runtime. One that has sent no request does not hold up the
-/// shutdown.
+/// Serves a connection, and its requests on the `ordinary` runtime.
 pub(super) async fn serve(
     server: Arc<ApiServer>,
     tls: Arc<ServerConfig>,
@@ -92,9 +84,10 @@ pub(super) async fn serve(
     shutdown: CancellationToken,
 ) {
     let conduct = RapidResetGuard::new(shutdown.child_token());
+    let end_of_grace = Instant::now() + FIRST_REQUEST_GRACE;
     let is_silent = async {
         shutdown.cancelled().await;
-        sleep(FIRST_REQUEST_GRACE).await;
+        sleep_until(end_of_grace).await;
         if conduct.has_spoken() {
             std::future::pending().await
         }
@@ -125,7 +118,7 @@ async fn establish(
     shutdown: &CancellationToken,
 ) -> Option<BoxFuture<'static, ()>> {
     let (address, usage) = (stream.peer(), stream.usage());
-    let shaken = timeout(HANDSHAKE, handshake(&tls, stream, shutdown));
+    let shaken = timeout(HANDSHAKE, handshake(&tls, stream));
     let stream = match shaken.await.unwrap_or_else(|late| Err(io::Error::from(late))) {
         Ok(stream) => stream,
         Err(error) => {
@@ -194,7 +187,7 @@ async fn establish(
         let ending = async {
             tokio::select! {
                 biased;
-                () = conduct.goaway.cancelled() => {}
+                () = conduct.until_goaway() => {}
                 () = streams.idle_for(IDLE_TIMEOUT) => {}
             }
         };

@@ -21,6 +21,8 @@ use crate::state::ApiServer;
 const DRAIN: Duration = Duration::from_secs(10);
 /// Replaces that period if in-flight requests were already awaited before the GOAWAY.
 const FINAL_DRAIN: Duration = Duration::from_secs(2);
+/// How many connections are still accepted at the shutdown, so that a flood of them does not keep the listeners open.
+const MAX_BACKLOG: usize = 128;
 
 /// Serves connections and runs the background tasks until `shutdown`. Then it drains requests and watches
 /// (`ending`), and returns.
@@ -108,19 +110,23 @@ async fn accept(
     let register = |listener: TcpListener| TcpListener::from_std(listener.into_std()?);
     let listeners = listeners.into_iter().map(register).collect::<io::Result<Vec<_>>>()?;
     let pool = Pool::new(Share::API_SERVER.capacity());
-    loop {
+    let mut accepted_late = 0;
+    while accepted_late < MAX_BACKLOG {
         let incoming = select_all(listeners.iter().map(|listener| Box::pin(pool.accept(listener))));
+        // Closing a listener resets the connections that wait in its backlog.
         let stream = tokio::select! {
             biased;
-            () = closing.cancelled() => return Ok(()),
             (stream, ..) = incoming => stream,
+            () = closing.cancelled() => break,
         };
+        accepted_late += usize::from(closing.is_cancelled());
         let (usage, tls) = (stream.usage(), tls.naming(server.authenticator.authorities()));
         // A token of its own, since all that wait on one token share its lock.
         let served =
             client_connection::serve(server.clone(), tls, stream, ordinary.clone(), closing.child_token());
         connections.spawn(usage.until_shed(served));
     }
+    Ok(())
 }
 
 /// Waits until no request is in flight, or `time_limit` has passed.

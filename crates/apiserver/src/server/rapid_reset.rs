@@ -6,6 +6,7 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
 };
 
+use tokio::sync::SetOnce;
 use tokio_util::sync::CancellationToken;
 
 /// Marks the response to an unauthenticated client.
@@ -16,7 +17,7 @@ pub struct UnauthenticatedClient;
 pub struct RapidResetGuard {
     /// Sends GOAWAY. Requests in flight still get their responses.
     pub goaway: CancellationToken,
-    has_spoken: AtomicBool,
+    first_request: SetOnce<()>,
     /// At least one request on the connection was authenticated.
     is_known: AtomicBool,
     unauthenticated_requests: AtomicU32,
@@ -29,7 +30,7 @@ impl RapidResetGuard {
     pub fn new(goaway: CancellationToken) -> Arc<Self> {
         Arc::new(Self {
             goaway,
-            has_spoken: false.into(),
+            first_request: SetOnce::new(),
             is_known: false.into(),
             unauthenticated_requests: 0.into(),
         })
@@ -37,12 +38,19 @@ impl RapidResetGuard {
 
     /// Records the arrival of a request.
     pub fn begin_request(self: &Arc<Self>, is_http2: bool) -> PendingRequest {
-        self.has_spoken.store(true, Relaxed);
+        // It fails for all later requests.
+        let _ = self.first_request.set(());
         PendingRequest(is_http2.then(|| self.clone()))
     }
 
     pub fn has_spoken(&self) -> bool {
-        self.has_spoken.load(Relaxed)
+        self.first_request.initialized()
+    }
+
+    /// Waits until the connection is to end. That is never before its first request, since hyper would just close it.
+    pub async fn until_goaway(&self) {
+        self.goaway.cancelled().await;
+        self.first_request.wait().await;
     }
 
     /// The number of unauthenticated requests. Each triggered a GOAWAY, which a client can ignore.
