@@ -112,7 +112,7 @@ fn unpack(archive: &Path, program: &Path) -> Result<()> {
             let draft = Draft::create(&program.with_extension("new"), 0o755)?;
             // Whatever the umask is: it may become the installed program.
             draft.file().set_permissions(std::fs::Permissions::from_mode(0o755))?;
-            std::io::copy(&mut entry, &mut std::io::BufWriter::with_capacity(1 << 20, draft.file()))?;
+            std::io::copy(&mut entry, &mut draft.file())?;
             return Ok(draft.commit(program)?);
         }
     }
@@ -150,6 +150,32 @@ pub async fn install(directory: &Directory, rollout: &str, program: &ProgramTria
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_program_that_does_not_fit_on_the_disk_is_not_unpacked() {
+        if !prerequisites::has_root() {
+            return;
+        }
+        let temporary = tempfile::tempdir().unwrap();
+        let (archive, disk) = (temporary.path().join("corten.tar.gz"), temporary.path().join("disk"));
+        let content = vec![1; 100 << 10];
+        let mut header = tar::Header::new_gnu();
+        header.set_size(content.len() as u64);
+        let compressed = flate2::write::GzEncoder::new(File::create(&archive).unwrap(), Default::default());
+        let mut builder = tar::Builder::new(compressed);
+        builder.append_data(&mut header, "corten-2/bin/corten", &content[..]).unwrap();
+        builder.into_inner().unwrap().finish().unwrap();
+        std::fs::create_dir(&disk).unwrap();
+
+        for (capacity, expected) in [(64 << 10, None), (128 << 10, Some(content))] {
+            linux::mount::tmpfs(&disk, Some(capacity), 0o700).unwrap();
+            let is_unpacked = unpack(&archive, &disk.join("corten")).is_ok();
+            let program = std::fs::read(disk.join("corten")).ok();
+            linux::mount::unmount_lazily(&disk).unwrap();
+            assert_eq!(is_unpacked, expected.is_some());
+            assert!(program == expected, "{:?} bytes", program.map(|bytes| bytes.len()));
+        }
+    }
 
     #[tokio::test]
     async fn a_program_from_the_archive_is_installed_by_the_script_and_a_bare_one_is_replaced() {
