@@ -27,17 +27,11 @@ use super::token::{self, TokenRecord};
 use super::{Restart, peer_tls};
 use crate::rotation_record::Rotation;
 
-/// The files in `D/pki` that all servers share. A witness gets only the first two.
-pub const SHARED_FILES: [&str; 8] = [
-    "peer-ca.key",
-    "peer-ca.crt",
-    "ca.key",
-    "ca.crt",
-    "front-proxy-ca.key",
-    "front-proxy-ca.crt",
-    "sa.pub",
-    "sa.key",
-];
+/// The files in `D/pki` that all members of the store share, a witness too.
+pub const PEER_FILES: [&str; 2] = ["peer-ca.key", "peer-ca.crt"];
+/// Those that only servers share.
+pub const SERVER_FILES: [&str; 6] =
+    ["ca.key", "ca.crt", "front-proxy-ca.key", "front-proxy-ca.crt", "sa.pub", "sa.key"];
 /// Those that servers share once keys have been rotated or renewed.
 pub const ROTATED_FILES: [&str; 5] =
     [CROSS_CERTIFICATES, RETIRED_CAS, encryption_keys::FILE, RETIRED_TOKENS, NAMED_CAS];
@@ -246,9 +240,11 @@ impl Admission {
     }
 
     fn response(&self, is_witness: bool) -> Result<String> {
-        let names = &SHARED_FILES[..if is_witness { 2 } else { SHARED_FILES.len() }];
-        let rotated =
-            ROTATED_FILES.iter().filter(|name| !is_witness && self.directory.pki().join(name).exists());
+        let mut names = Vec::from(PEER_FILES);
+        if !is_witness {
+            names.extend(SERVER_FILES);
+            names.extend(ROTATED_FILES.into_iter().filter(|name| self.directory.pki().join(name).exists()));
+        }
         let read = |name: &&str| {
             anyhow::Ok(((*name).to_owned(), process::text::read(&self.directory.pki().join(name))?))
         };
@@ -260,7 +256,7 @@ impl Admission {
                 .into_iter()
                 .map(|member| (member.id, member.peer_urls))
                 .collect_map(),
-            files: names.iter().chain(rotated).map(read).try_collect_map()?,
+            files: names.iter().map(read).try_collect_map()?,
             settings: self.config.stored_settings.clone(),
         })?)
     }

@@ -26,7 +26,7 @@ use settings::ip::ranges;
 use settings::options::ControlPlaneOptions;
 use settings::{Directory, Role, Settings, join_token};
 
-use crate::admission::{ROTATED_FILES, SHARED_FILES};
+use crate::admission::{PEER_FILES, ROTATED_FILES, SERVER_FILES};
 use crate::peer_tls;
 use crate::rotation_record::Rotation;
 use crate::snapshot::save;
@@ -307,7 +307,8 @@ fn replace(directory: &Directory, settings: Option<&Settings>, flags: &KeyFlags)
 /// The peer CA always goes: a new one keeps the former members out. The next start reissues the certificates.
 fn replace_keys(directory: &Directory, flags: &KeyFlags) -> Result<()> {
     let pki = pki::store::Store::open(&directory.pki())?;
-    for name in SHARED_FILES.into_iter().chain(ROTATED_FILES).chain([encryption_file::COPY]) {
+    for name in PEER_FILES.into_iter().chain(SERVER_FILES).chain(ROTATED_FILES).chain([encryption_file::COPY])
+    {
         let (file, is_peer_ca) = (directory.pki().join(name), name.starts_with(peer_tls::CA));
         let source = flags.keys.as_ref().map(|keys| keys.join(name)).filter(|it| it.exists() && !is_peer_ca);
         let decrypts = [encryption_file::COPY, encryption_keys::FILE].contains(&name);

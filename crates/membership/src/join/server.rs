@@ -18,7 +18,7 @@ use machine::resolve::{self, up_flags};
 use node_link::discovery::{Unavailable, VerifiedServer};
 use pki::file::write_file;
 use process::world::World;
-use replication::admission::{JoinRequest, JoinResponse, ROTATED_FILES, SHARED_FILES, TRY_AGAIN};
+use replication::admission::{JoinRequest, JoinResponse, PEER_FILES, ROTATED_FILES, SERVER_FILES, TRY_AGAIN};
 use replication::token;
 use settings::data_dir::kept::KeptFolder;
 use settings::options::NodeOptions;
@@ -178,7 +178,7 @@ impl ServerMembership {
         directory.create()?;
         self.set_stale_store_aside(directory)?;
         write_file(&directory.authority(), self.ca.as_bytes(), 0o644)?;
-        for name in SHARED_FILES.into_iter().chain(ROTATED_FILES) {
+        for name in PEER_FILES.into_iter().chain(SERVER_FILES).chain(ROTATED_FILES) {
             if let Some(text) = self.response.files.get(name) {
                 write_file(
                     &directory.pki().join(name),
