@@ -97,9 +97,9 @@ fn run_short_tests(args: &UserArgs, variables: &Variables) -> Result<()> {
     if is_whole {
         check::sources()?;
     }
-    let code = build::all_targets()?;
+    let artifacts = build::all_targets()?;
     if is_whole {
-        step("the code's budgets", || budgets::check_code(&code))?;
+        step("the code's budgets", || budgets::check_code(&artifacts.own_code()))?;
     }
     let skip_list = NamedTempFile::new()?;
     let result =

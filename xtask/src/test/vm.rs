@@ -33,6 +33,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail, ensure};
 
 use self::guest::Guest;
+use super::build;
 use crate::packaging::{self, Compression, Program};
 use crate::run::{command, output, remove_directory, root, run as execute, step, target};
 use crate::{cross, packages, sample};
@@ -164,7 +165,7 @@ pub fn run(args: &[String]) -> Result<()> {
     let path = match options.program {
         Some(path) => path,
         None if options.is_arm64 => cross::build(cross::ARM64, "ci", "corten")?,
-        None => packaging::build("ci")?,
+        None => build::all_targets()?.program("corten")?,
     };
     let program = Program::inspect(&path)?;
     ensure!(
@@ -236,17 +237,6 @@ fn unless_installed(
     Ok(())
 }
 
-/// Builds the test program that these arguments of `cargo test` select.
-fn build_tests(selection: &[&str]) -> Result<PathBuf> {
-    let build = ["test", "--profile", "ci", "--no-run", "--message-format", "json"];
-    let messages = output(command("cargo", &build).args(selection))?;
-    let executable = |line: &str| {
-        let message: serde_json::Value = serde_json::from_str(line).ok()?;
-        message["executable"].as_str().filter(|_| message["profile"]["test"] == true).map(PathBuf::from)
-    };
-    messages.lines().find_map(executable).context("cargo has built no test program")
-}
-
 /// Replaces `files` with a directory that has only the package.
 fn write_package(program: &Program, files: &Path) -> Result<()> {
     let packages = files.join("packages");
@@ -257,8 +247,7 @@ fn write_package(program: &Program, files: &Path) -> Result<()> {
 }
 
 fn write_images(directory: &Path) -> Result<()> {
-    execute(&mut command("cargo", &["build", "--quiet", "--profile", "ci", "-p", "guestbook"]))?;
-    sample::write_images(&target().join("ci/guestbook"), directory)?;
+    sample::write_images(&build::all_targets()?.program("guestbook")?, directory)?;
     let busybox = oci::Image::new("test.local/busybox:1").busybox(&packages::find("busybox")?)?;
     Ok(busybox.write_to(&directory.join("busybox.tar"))?)
 }

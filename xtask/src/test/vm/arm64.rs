@@ -8,8 +8,9 @@ use serde_json::{Value, json};
 use super::cluster::{self, Marker};
 use super::guest::{FILES, Guest, eventually};
 use super::{Scenario, Step, bare_cluster as bare, registry, service, shutdown};
-use crate::packaging::{self, Debian, Program};
+use crate::packaging::{Debian, Program};
 use crate::run::target;
+use crate::test::build;
 use crate::{cross, packages, sample};
 
 pub const STEPS: &[Step] = &[
@@ -124,7 +125,7 @@ fn mixed_cluster(scenario: &Scenario) -> Result<()> {
 }
 
 fn install_server(server: &Guest, program: Option<PathBuf>, files: &Path) -> Result<()> {
-    let program = Program::inspect(&program.map_or_else(|| packaging::build("ci"), Ok)?)?;
+    let program = Program::inspect(&program.map_or_else(|| build::all_targets()?.program("corten"), Ok)?)?;
     ensure!(program.architecture == "amd64", "{} is not for x86-64", program.path.display());
     super::write_package(&program, files)?;
     server.put(files, FILES)?;

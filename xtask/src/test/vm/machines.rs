@@ -2,7 +2,8 @@
 
 use anyhow::{Context, Result};
 
-use super::{Scenario, build_tests};
+use super::Scenario;
+use crate::test::build;
 
 const TESTS: &str = "/root/e2e-tests";
 const NAMES: [&str; 2] = [
@@ -11,10 +12,11 @@ const NAMES: [&str; 2] = [
 ];
 
 pub fn end_to_end_tests(Scenario { guest, .. }: &Scenario) -> Result<()> {
-    let tests = build_tests(&["-p", "corten", "--test", "e2e"])?;
-    guest.put(&tests, TESTS)?;
+    let artifacts = build::all_targets()?;
+    guest.put(&artifacts.tests("e2e")?, TESTS)?;
     // The tests run the program at its path in the build directory. Corten's kubectl starts faster than upstream's.
-    let build = tests.ancestors().nth(2).context("the tests are not in a build directory")?.display();
+    let program = artifacts.program("corten")?;
+    let build = program.parent().context("the program is not in a build directory")?.display();
     guest.sh(&format!(
         "mkdir -p '{build}' /root/bin; ln -sf /usr/bin/corten '{build}'; ln -sf /usr/bin/corten /root/bin/kubectl
          modprobe br_netfilter"

@@ -2,12 +2,13 @@
 
 use anyhow::Result;
 
-use super::{Scenario, build_tests};
+use super::Scenario;
+use crate::test::build;
 
 const TESTS: &str = "/root/proxy-tests";
 
 pub fn behaviours(Scenario { guest, .. }: &Scenario) -> Result<()> {
-    guest.put(&build_tests(&["-p", "proxy", "--lib"])?, TESTS)?;
+    guest.put(&build::all_targets()?.tests("proxy")?, TESTS)?;
     guest.sh("modprobe br_netfilter")?;
     // One at a time, so that each has the guest's whole timeout.
     for test in guest

@@ -2,12 +2,13 @@
 
 use anyhow::Result;
 
-use super::{Scenario, build_tests};
+use super::Scenario;
+use crate::test::build;
 
 const TESTS: &str = "/root/kubelet-tests";
 
 pub fn enforced_sizes(Scenario { guest, .. }: &Scenario) -> Result<()> {
-    guest.put(&build_tests(&["-p", "kubelet", "--lib"])?, TESTS)?;
+    guest.put(&build::all_targets()?.tests("kubelet")?, TESTS)?;
     for mkfs in ["mkfs.xfs -q", "mkfs.ext4 -q -O quota,project"] {
         guest.sh(&format!(
             "rm -f /root/quota.img && truncate -s 320M /root/quota.img && {mkfs} /root/quota.img && \
