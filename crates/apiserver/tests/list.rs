@@ -396,6 +396,12 @@ async fn a_name_that_nothing_can_have_selects_nothing() {
     }
 }
 
+/// Lets the deadline of a request with `timeout=50s` pass. Time stays paused.
+async fn pass_the_deadline() {
+    tokio::time::pause();
+    tokio::time::advance(std::time::Duration::from_secs(50)).await;
+}
+
 #[tokio::test]
 async fn a_long_response_keeps_its_seat_but_not_for_ever() {
     use http_body_util::BodyExt as _;
@@ -418,8 +424,9 @@ async fn a_long_response_keeps_its_seat_but_not_for_ever() {
     w.post(MAPS, config_map("b", &[])).await.ok();
     watch.next().await.unwrap();
     idle().await;
-    let unread = w.raw("GET", &format!("{MAPS}?timeout=2s"), &[], Vec::new()).await;
+    let unread = w.raw("GET", &format!("{MAPS}?timeout=50s"), &[], Vec::new()).await;
     assert!(w.server.flow.is_busy());
+    pass_the_deadline().await;
     idle().await;
     assert!(unread.into_body().collect().await.is_err());
 }
@@ -437,10 +444,11 @@ async fn so_does_a_long_object_until_it_is_read() {
     assert_eq!(w.post(MAPS, long.clone()).await.ok()["data"], long["data"]);
     let length = w.get(&format!("{MAPS}/a")).await.text.len();
     idle().await;
-    let mut unread = w.raw("GET", &format!("{MAPS}/a?timeout=2s"), &[], Vec::new()).await.into_body();
+    let mut unread = w.raw("GET", &format!("{MAPS}/a?timeout=50s"), &[], Vec::new()).await.into_body();
     let first = unread.frame().await.unwrap().unwrap().into_data().unwrap();
     assert_eq!(http_body::Body::size_hint(&unread).exact(), Some((length - first.len()) as u64));
     assert!(w.server.flow.is_busy());
+    pass_the_deadline().await;
     idle().await;
     assert!(unread.collect().await.is_err());
 }
