@@ -281,24 +281,38 @@ async fn newest_everywhere(world: &World) {
     }
 }
 
+/// Renews a lease, and attaches the keys `l/b` and `l/c` to it. Returns the revision of the last put.
+async fn renew_and_attach(store: &Store, lease: i64, ttl: i64) -> Result<i64, Error> {
+    assert_eq!(store.lease_keep_alive(lease).await?, ttl);
+    store.put(Put::new(key("l/b"), "1").lease(lease)).await?;
+    Ok(store.put(Put::new(key("l/c"), "1").lease(lease)).await?.revision)
+}
+
 async fn leases(world: &World) {
     const SECONDS: i64 = 3;
+    const TTL: Duration = Duration::from_secs(SECONDS as u64);
     let store = &world.store;
-    let (long, short) = (store.lease_grant(0, 600).await, store.lease_grant(0, SECONDS).await);
-    let (long, short) = (long.expect("a lease").id, short.expect("a lease").id);
-    let begun = Instant::now();
-    let kept = store.lease_keep_alive(short).await.expect("alive");
-    assert_eq!(kept, SECONDS);
-    for (name, lease) in [("l/a", long), ("l/b", short), ("l/c", short)] {
-        store.put(Put::new(key(name), "1").lease(lease)).await.expect("puts");
-    }
-    let mut watch = store.watch(Watch::new(KeyRange::prefix(key("l/"))));
+    let long = store.lease_grant(0, 600).await.expect("a lease").id;
+    store.put(Put::new(key("l/a"), "1").lease(long)).await.expect("puts");
+    let (short, begun, revision) = loop {
+        let requested = Instant::now();
+        let short = store.lease_grant(0, SECONDS).await.expect("a lease").id;
+        let begun = Instant::now();
+        match renew_and_attach(store, short, SECONDS).await {
+            Err(Error::LeaseNotFound) if requested.elapsed() >= TTL => {
+                eprintln!("the machine stalled for longer than the lease's TTL");
+            }
+            attached => break (short, begun, attached.expect("a lease that is alive")),
+        }
+    };
+    // The lease may have expired already.
+    let mut watch = store.watch(Watch::new(KeyRange::prefix(key("l/"))).start_revision(revision + 1));
     let left = store.lease_time_to_live(long).await.expect("alive");
     assert_eq!((left.granted_ttl, left.keys), (600, vec![key("l/a")]));
     // Both keys expire together, and not early.
     let gone = tokio::time::timeout(TIMEOUT, watch.next()).await.expect("in time").expect("an event");
     let gone = gone.expect("a watch that goes on");
-    assert!(begun.elapsed() >= Duration::from_secs(SECONDS as u64));
+    assert!(begun.elapsed() >= TTL);
     let names: BTreeSet<Bytes> = gone.events.iter().map(|event| event.kv.key.clone()).collect();
     assert_eq!(names, BTreeSet::from([key("l/b"), key("l/c")]));
     assert!(matches!(store.lease_keep_alive(short).await, Err(Error::LeaseNotFound)));

@@ -11,11 +11,10 @@ async fn leases() {
     let grant = |id, ttl| pb::LeaseGrantRequest { id, ttl };
     let granted = lease.lease_grant(grant(77, 100)).await.expect("grants").into_inner();
     assert_eq!((granted.id, granted.ttl), (77, 100));
-    let short = lease.lease_grant(grant(0, 0)).await.expect("grants").into_inner();
-    assert_eq!(short.ttl, 2);
+    let random = lease.lease_grant(grant(0, 100)).await.expect("grants").into_inner();
     // The test's random source is constant, so this ID collides with the last.
     let other = lease.lease_grant(grant(0, 100)).await.expect("grants").into_inner();
-    assert_ne!(other.id, short.id);
+    assert_ne!(other.id, random.id);
     lease.lease_revoke(pb::LeaseRevokeRequest { id: other.id }).await.expect("revokes");
     for (request, expect) in [
         (grant(77, 5), refused(Code::FailedPrecondition, "etcdserver: lease already exists")),
@@ -46,4 +45,8 @@ async fn leases() {
     assert!(served.store.get(b"a").is_none());
     let again = lease.lease_revoke(pb::LeaseRevokeRequest { id: 77 }).await;
     assert_eq!(error_of(again), refused(Code::NotFound, "etcdserver: requested lease not found"));
+
+    // This comes last, because the lease may expire at any point.
+    let short = lease.lease_grant(grant(0, 0)).await.expect("grants").into_inner();
+    assert_eq!(short.ttl, 2);
 }
