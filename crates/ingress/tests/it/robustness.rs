@@ -5,6 +5,7 @@ use std::time::Duration;
 use ingress::data_plane::Limits;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::time::Instant;
 
 use crate::harness::{Backend, Proxy, assert_has, exchange, read_until};
 
@@ -45,10 +46,9 @@ async fn ambiguous_requests_are_refused() {
 
 #[tokio::test]
 async fn slow_clients_lose_their_connections() {
-    let (backend, mut proxy) = (
-        Backend::start().await,
-        Proxy::start(Limits { connections: 3, client_timeout: Duration::from_secs(1) }),
-    );
+    let client_timeout = Duration::from_secs(1);
+    let backend = Backend::start().await;
+    let mut proxy = Proxy::start(Limits { connections: 3, client_timeout });
     proxy.set_ingress(&[], "/");
     proxy.set_endpoints("web", &[backend.address]);
     let mut trickling = TcpStream::connect(proxy.http).await.unwrap();
@@ -59,7 +59,17 @@ async fn slow_clients_lose_their_connections() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    let (response, (), nothing) = tokio::join!(proxy.send("GET /", ""), trickle, exchange(silent, ""));
+    // If the machine stalls, this client is slow too, and tries again.
+    let fast = async {
+        loop {
+            let begin = Instant::now();
+            let response = proxy.send("GET /", "").await;
+            if response.contains("200 OK") || begin.elapsed() < client_timeout {
+                break response;
+            }
+        }
+    };
+    let (response, (), nothing) = tokio::join!(fast, trickle, exchange(silent, ""));
     assert_has(&response, &["200 OK"]);
     assert_eq!(nothing, "");
 }
