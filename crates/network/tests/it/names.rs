@@ -1,6 +1,6 @@
 //! Tests of the DNS server, over real sockets on loopback.
 
-use crate::world::{Api, service, slice};
+use crate::world::{Api, REPLY_TIMEOUT, service, slice};
 use client::{Informer, ListParams, SharedInformers};
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::A;
@@ -86,7 +86,7 @@ async fn udp(server: SocketAddr, bytes: &[u8]) -> Message {
     socket.connect(server).await.unwrap();
     socket.send(bytes).await.unwrap();
     let mut buffer = vec![0; 4096];
-    let received = tokio::time::timeout(Duration::from_secs(10), socket.recv(&mut buffer)).await;
+    let received = tokio::time::timeout(REPLY_TIMEOUT, socket.recv(&mut buffer)).await;
     Message::from_vec(&buffer[..received.unwrap().unwrap()]).unwrap()
 }
 

@@ -17,7 +17,9 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tree::{Value, json};
 
-use crate::world::{Api, EchoServers, World, ask, ask_udp, ip, saved_ruleset, service, slice};
+use crate::world::{
+    Api, DROP_TIMEOUT, EchoServers, REPLY_TIMEOUT, World, ask, ask_udp, ip, saved_ruleset, service, slice,
+};
 
 mod reload;
 
@@ -120,12 +122,19 @@ fn is_dropped(from: &Namespace, to: &str) {
 fn udp_socket(namespace: &Namespace, from: &str, to: &str) -> UdpSocket {
     let socket = namespace.run(|| UdpSocket::bind(from).unwrap()).unwrap();
     socket.connect(to).unwrap();
-    socket.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
+    socket.set_read_timeout(Some(DROP_TIMEOUT)).unwrap();
     socket
 }
 
-fn gets_reply(socket: &UdpSocket) -> bool {
+fn gets_reply(socket: &UdpSocket, within: Duration) -> bool {
+    socket.set_read_timeout(Some(within)).unwrap();
     socket.send(b"who").is_ok() && socket.recv(&mut [0; 32]).is_ok()
+}
+
+fn discard_replies(socket: &UdpSocket) {
+    socket.set_nonblocking(true).unwrap();
+    while socket.recv(&mut [0; 32]).is_ok() {}
+    socket.set_nonblocking(false).unwrap();
 }
 
 /// Installs the rules of a Service with one endpoint.
@@ -164,7 +173,7 @@ fn ingress_is_filtered_on_the_bridge_and_through_services() {
             // As the kubelet's probes.
             reaches(&world.host, target);
         }
-        assert!(ask_udp(friend, UDP).is_err());
+        assert!(!gets_reply(&udp_socket(friend, "0.0.0.0:0", UDP), DROP_TIMEOUT));
         // Replies come in, and so does the pod's own connection through its Service.
         reaches(server, "10.244.3.4:8080");
         reaches(server, "10.96.0.9:80");
@@ -259,7 +268,6 @@ fn the_ingress_is_a_pod_of_kube_system() {
             };
             let socket = world.host.run(bind).unwrap();
             socket.connect(UDP).unwrap();
-            socket.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
             socket
         };
         let (ingress, dns) = (of_traffic_user(), of_traffic_user());
@@ -267,14 +275,18 @@ fn the_ingress_is_a_pod_of_kube_system() {
         let _node = start(&api, |_| {});
         shut(&api, "pod0");
         until_chain("ingress/n/shut", true).await;
-        assert!(!gets_reply(&ingress) && gets_reply(&dns) && ask_udp(&world.host, UDP).is_ok());
+        assert!(!gets_reply(&ingress, DROP_TIMEOUT));
+        assert!(gets_reply(&dns, REPLY_TIMEOUT) && ask_udp(&world.host, UDP).is_ok());
         let peer = json!({"namespaceSelector": {"matchLabels": {"name": "kube-system"}},
             "podSelector": {"matchLabels": {"app.kubernetes.io/name": "corten-ingress"}}});
         set_policy(&api, "n", "open", json!({"podSelector": {}, "ingress": [{"from": [peer]}]}));
-        until("the Ingress gets in", async || gets_reply(&ingress)).await;
+        until("the Ingress gets in", async || gets_reply(&ingress, DROP_TIMEOUT)).await;
+        // A reply may have come after its timeout. The server replies in order, so none follows this one.
+        ask_udp(&world.host, UDP).unwrap();
+        discard_replies(&ingress);
         set_policy(&api, "kube-system", "shut", json!({"podSelector": {}, "policyTypes": ["Egress"]}));
         until_chain("egress/kube-system/shut", true).await;
-        assert!(!gets_reply(&ingress) && ask_udp(&world.host, UDP).is_ok());
+        assert!(!gets_reply(&ingress, DROP_TIMEOUT) && ask_udp(&world.host, UDP).is_ok());
     });
 }
 
@@ -289,7 +301,7 @@ fn a_pod_is_admitted_only_with_its_own_rules() {
         is_dropped(unknown, TCP);
         is_dropped(client, "10.244.3.4:8080");
         let old_flow = udp_socket(client, "0.0.0.0:0", UDP);
-        assert!(gets_reply(&old_flow));
+        assert!(gets_reply(&old_flow, REPLY_TIMEOUT));
         let former_pod = udp_socket(&world.pods[0].namespace, "0.0.0.0:7000", "10.244.3.3:7000");
         let former_peer = udp_socket(client, "0.0.0.0:7000", "10.244.3.2:7000");
         let is_reply_delivered = || former_peer.send(b"x").is_ok() && former_pod.recv(&mut [0]).is_ok();
@@ -306,7 +318,7 @@ fn a_pod_is_admitted_only_with_its_own_rules() {
         admission.await.unwrap();
         assert!(nftables::list_chain(Family::Inet, TABLE, "ingress/n/shut").await.unwrap().is_some());
         is_dropped(client, TCP);
-        assert!(!gets_reply(&old_flow) && !is_reply_delivered());
+        assert!(!gets_reply(&old_flow, DROP_TIMEOUT) && !is_reply_delivered());
         reaches(&world.pods[0].namespace, "10.244.3.3:8080");
     });
 }
@@ -439,13 +451,13 @@ fn other_addresses_do_not_evade_a_policy() {
             broadcast.send_to(b"all", "255.255.255.255:7000").is_ok() && listener.recv(&mut [0; 8]).is_ok()
         };
         reaches(client, &link_local);
-        assert!(gets_reply(&second_address));
+        assert!(gets_reply(&second_address, REPLY_TIMEOUT));
 
         let _node = start(&api, |_| {});
         set_policy(&api, "n", "out", json!({"podSelector": app("pod1"), "policyTypes": ["Egress"]}));
         until_chain("egress/n/out", true).await;
         is_dropped(client, &link_local);
-        assert!(!gets_reply(&second_address));
+        assert!(!gets_reply(&second_address, DROP_TIMEOUT));
 
         shut(&api, "nothing");
         api.remove("networkpolicies", "n", "out");

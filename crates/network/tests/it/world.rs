@@ -21,11 +21,15 @@ use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tree::{List, Value, json};
 
 pub const PLUGINS: &str = "/usr/lib/cni";
+/// How long a test waits for a reply that must come. It only ends a test that hangs.
+pub const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a test waits before it takes a packet for dropped.
+pub const DROP_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub struct World {
     pub host: Namespace,
@@ -141,12 +145,25 @@ fn serve_udp(namespace: &Namespace, name: &str) {
     });
 }
 
+/// The kernel completes a handshake without the server's thread, so a short timeout is enough. If the timeout
+/// fires late, the machine has stalled, and the attempt is repeated.
+fn connect(to: SocketAddr) -> io::Result<TcpStream> {
+    loop {
+        let begin = Instant::now();
+        let result = TcpStream::connect_timeout(&to, DROP_TIMEOUT);
+        let has_timed_out = result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::TimedOut);
+        if !has_timed_out || begin.elapsed() < DROP_TIMEOUT + Duration::from_secs(1) {
+            return result;
+        }
+    }
+}
+
 /// Opens one connection, and returns the reply.
 pub fn ask(from: &Namespace, to: &str) -> io::Result<String> {
     let to: SocketAddr = to.parse().unwrap();
     from.run(|| {
-        let mut stream = TcpStream::connect_timeout(&to, Duration::from_secs(2))?;
-        stream.set_read_timeout(Some(Duration::from_secs(2)))?;
+        let mut stream = connect(to)?;
+        stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
         let mut text = String::new();
         stream.read_to_string(&mut text)?;
         Ok(text)
@@ -154,12 +171,12 @@ pub fn ask(from: &Namespace, to: &str) -> io::Result<String> {
     .unwrap()
 }
 
-/// Sends one datagram from a new socket. The reply must come from the address that it was sent to.
+/// Sends one datagram from a new socket. A reply must come, from the address that it was sent to.
 pub fn ask_udp(from: &Namespace, to: &str) -> io::Result<String> {
     from.run(|| {
         let socket = UdpSocket::bind("0.0.0.0:0")?;
         socket.connect(to)?;
-        socket.set_read_timeout(Some(Duration::from_secs(2)))?;
+        socket.set_read_timeout(Some(REPLY_TIMEOUT))?;
         socket.send(b"who")?;
         let mut buffer = [0; 32];
         let n = socket.recv(&mut buffer)?;
@@ -175,7 +192,7 @@ pub fn look_up(server: &str, name: &str) -> Vec<String> {
     let mut query = Message::new(7, MessageType::Query, OpCode::Query);
     query.add_query(Query::query(name.parse::<Name>().unwrap(), RecordType::A));
     let query = query.to_vec().unwrap();
-    let read_timeout = Some(Duration::from_secs(5));
+    let read_timeout = Some(REPLY_TIMEOUT);
     let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
     socket.connect(server).unwrap();
     socket.set_read_timeout(read_timeout).unwrap();
