@@ -14,6 +14,7 @@ use test_machine::Switch;
 
 use super::cluster::{CORTEN, Cluster, CommandOutput, IMAGE, busybox_archive, eventually, run, step, stop};
 use super::network_host::NetworkHost;
+use super::stalls::StallDetector;
 
 /// A pod on each node, which records in its own volume that it has reached the Service by name.
 const PODS: &str = r#"
@@ -232,13 +233,16 @@ fn a_joined_machine_renews_its_certificates() {
     let flags = ["--node-name", "first", "--node-ip", &here, "--certificate-validity-period=40s"];
     let Some(c) = Cluster::prepare(&flags) else { return };
     let machine = Machine::new(c.home.join("n"), 78);
+    let stalls = StallDetector::start();
     c.up().ok();
     machine.join(&c);
     let pid = || std::fs::read_to_string(machine.dir.join("corten.pid")).unwrap();
     let process = pid();
     let pod = ["run", "p", "--image", IMAGE, "--overrides", r#"{"spec": {"nodeName": "second"}}"#];
-    c.kubectl(&[&pod[..], &["--", "sh", "-c", "echo here; exec sleep 100000"]].concat()).ok();
-    c.kubectl(&["wait", "pod/p", "--for=condition=Ready", "--timeout=110s"]).ok();
+    let pod = [&pod[..], &["--", "sh", "-c", "echo here; exec sleep 100000"]].concat();
+    stalls.assert_ok("the pod is created", || c.kubectl(&pod).done());
+    // The certificate that kubectl has read may expire while it waits.
+    eventually("the pod is ready", || c.kubectl(&["wait", "pod/p", "--for=condition=Ready"]).done());
 
     step("three certificates of each sort, in one process, and the kubelet answers at all times");
     let mut seen = [BTreeSet::new(), BTreeSet::new()];
@@ -247,13 +251,13 @@ fn a_joined_machine_renews_its_certificates() {
             let link = machine.dir.join(format!("pki/kubelet-{sort}-current.pem"));
             seen.insert(std::fs::read_link(link).unwrap());
         }
-        c.kubectl(&["logs", "p"]).ok().has(&["here"]);
+        stalls.assert_prints("here", || c.kubectl(&["logs", "p"]));
         if seen.iter().all(|seen| seen.len() >= 3) { Ok(()) } else { Err(format!("{seen:?} so far")) }
     });
     assert_eq!(pid(), process);
-    c.corten(&["status"], &[]).ok().has(&["second: Ready"]);
-    machine.corten("status", &[]).has(&["second: Ready"]);
-    c.kubectl(&["exec", "p", "--", "echo", "still", "here"]).ok().has(&["still here"]);
+    stalls.assert_prints("second: Ready", || c.corten(&["status"], &[]));
+    stalls.assert_prints("second: Ready", || machine.try_corten("status", &[]));
+    stalls.assert_prints("still here", || c.kubectl(&["exec", "p", "--", "echo", "still", "here"]));
 
     step("it is off until both have expired, and its copy of the CA too, and comes back by itself");
     machine.stop();

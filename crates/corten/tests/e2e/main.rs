@@ -69,6 +69,7 @@ mod servers;
 mod service;
 mod shared_manifests;
 mod shutdown;
+mod stalls;
 mod standalone;
 mod streaming;
 mod supervision;

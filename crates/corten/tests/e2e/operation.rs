@@ -14,9 +14,10 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
 
 use super::cluster::{BackgroundProcess, CORTEN, Cluster, IMAGE, eventually, free_port, run, step};
+use super::stalls::StallDetector;
 
-/// The certificate that the API server presents to a new connection. It must be valid now.
-fn served(c: &Cluster) -> Vec<u8> {
+/// The certificate that the API server presents to a new connection. It is an error if it is not valid now.
+fn served(c: &Cluster) -> std::io::Result<Vec<u8>> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(c.dir.join("pki/ca.crt")).unwrap()).unwrap();
     let config = ClientConfig::builder_with_provider(Arc::new(tls::provider()))
@@ -28,11 +29,9 @@ fn served(c: &Cluster) -> Vec<u8> {
     let mut connection = ClientConnection::new(Arc::new(config), name).unwrap();
     let mut stream = TcpStream::connect(SocketAddr::from((Ipv4Addr::LOCALHOST, c.port))).unwrap();
     while connection.is_handshaking() {
-        connection
-            .complete_io(&mut stream)
-            .unwrap_or_else(|error| panic!("the API server's certificate: {error}"));
+        connection.complete_io(&mut stream)?;
     }
-    connection.peer_certificates().unwrap()[0].to_vec()
+    Ok(connection.peer_certificates().unwrap()[0].to_vec())
 }
 
 #[test]
@@ -41,25 +40,29 @@ fn certificates() {
     let kubeconfig = place.path().join("config");
     let flag = format!("--write-kubeconfig={}", kubeconfig.display());
     let Some(c) = Cluster::with(&[&flag, "--certificate-validity-period=30s"]) else { return };
+    let stalls = StallDetector::start();
     step("the kubeconfig where it was asked for");
     let read = || std::fs::read_to_string(&kubeconfig).unwrap();
     let first = read();
     assert_eq!(std::fs::metadata(&kubeconfig).unwrap().permissions().mode() & 0o777, 0o600);
     let with = ["--kubeconfig", kubeconfig.to_str().unwrap()];
-    let admin = |args: &[&str]| c.kubectl(&[&with[..], args].concat());
-    admin(&["auth", "can-i", "*", "*"]).ok().has(&["yes"]);
-    c.corten(&["status"], &[]).ok().has(&[with[1]]);
-    admin(&["run", "p", "--image=e2e.local/busybox:1", "--", "sh", "-c", "echo here; exec sleep 100000"])
-        .ok();
-    admin(&["wait", "pod/p", "--for=condition=Ready", "--timeout=110s"]).ok();
+    let admin = |args: &[&str]| {
+        let args = [&with[..], args].concat();
+        stalls.assert_ok("the kubeconfig works", || c.kubectl(&args).done())
+    };
+    admin(&["auth", "can-i", "*", "*"]).has(&["yes"]);
+    stalls.assert_prints(with[1], || c.corten(&["status"], &[]));
+    admin(&["run", "p", "--image=e2e.local/busybox:1", "--", "sh", "-c", "echo here; exec sleep 100000"]);
+    // The certificate that kubectl has read may expire while it waits.
+    eventually("the pod is ready", || c.kubectl(&["wait", "pod/p", "--for=condition=Ready"]).done());
 
     step("three certificates one after the other, each valid, in one process");
     let pid = c.pid();
     let mut seen = BTreeSet::new();
     eventually("three certificates were served", || {
-        seen.insert(served(&c));
+        seen.insert(stalls.assert_ok("the API server's certificate is valid", || served(&c)));
         // The kubelet and the API server renew theirs too, and trust each other throughout.
-        admin(&["logs", "p"]).ok().has(&["here"]);
+        admin(&["logs", "p"]).has(&["here"]);
         if seen.len() < 3 { Err(format!("{} so far", seen.len())) } else { Ok(()) }
     });
     assert_eq!(c.pid(), pid);
@@ -67,21 +70,21 @@ fn certificates() {
     let now = read();
     assert_ne!(first, now);
     assert_eq!(std::fs::read_to_string(c.kubeconfig()).unwrap().lines().count(), now.lines().count());
-    admin(&["get", "nodes"]).ok();
+    admin(&["get", "nodes"]);
     let old = place.path().join("old");
     std::fs::write(&old, first).unwrap();
     eventually("the first certificate is refused", || {
         let output = c.kubectl(&["--kubeconfig", old.to_str().unwrap(), "get", "nodes"]);
         if output.code == 0 { Err(output) } else { Ok(output) }
     });
-    admin(&["exec", "p", "--", "echo", "still", "here"]).ok().has(&["still here"]);
+    admin(&["exec", "p", "--", "echo", "still", "here"]).has(&["still here"]);
 
     step("longer ones again");
     c.corten(&["down"], &[]).ok();
     std::fs::remove_file(&kubeconfig).unwrap();
     let port = c.port.to_string();
     c.corten(&["up"], &["--secure-port", &port, "--detach", "--certificate-validity-period=8760h"]).ok();
-    admin(&["get", "nodes"]).ok();
+    admin(&["get", "nodes"]);
     c.corten(&["up"], &["--cluster-domain=other.example"]).fails().has(&["is already running"]);
     c.corten(&["down"], &[]).ok();
     c.corten(&["up"], &["--cluster-domain=other.example"])
