@@ -20,6 +20,9 @@ export function toast(text) {
   toastTimer = setTimeout(() => toastText.set(""), TOAST_MS);
 }
 
+// Firefox scrolls a control that gets the focus only as far as the window's edge, where a toast would cover it.
+addEventListener("keydown", ({ key }) => key === "Tab" && toastText.set(""));
+
 export function Toast() {
   const text = useStore(toastText);
   return html`<div role="status">${text && html`<div class="toast"><${Icon} name="check" />${text}</div>`}</div>`;

@@ -193,6 +193,9 @@ await step("a drain that waits", async () => {
   await open(`#/nodes/-/${kubectl("get nodes -o jsonpath={.items[0].metadata.name}")}`);
   await button("Drain").press("Enter");
   await confirms("Drain");
+  await page.keyboard.press("Tab");
+  await settle();
+  assert.equal(await page.locator(".toast").count(), 0, "a toast can cover the focus");
   await sees("disruption budget", "main");
   await check(page, "a drain");
   await button("Stop the drain").press("Enter");
