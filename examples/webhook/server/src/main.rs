@@ -20,6 +20,8 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+// Only `bin/image.rs` needs it. The tests do not build that, and cargo would call the dependency unused.
+use oci as _;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tree::{Value, json};
