@@ -53,11 +53,19 @@ const MEMBER_LIST: &str = "kubectl exec -n kube-system etcd-node-1 -- etcdctl --
 const NEXT_BUILD: &str =
     "mkdir next; cp -L bin/corten next/; echo next >> next/corten; ln -s corten next/kubeadm";
 
-/// Every process of Corten on the machine, in a container or not, runs the file of [`NEXT_BUILD`].
+/// Every component on the machine, in a container or not, runs the file of [`NEXT_BUILD`].
 #[track_caller]
 fn assert_runs_next_build(machine: &IsolatedMachine) {
-    let sizes = "for exe in /proc/[0-9]*/exe; do case $(readlink $exe) in */corten) stat -Lc %s $exe; esac; done | sort -u";
-    machine.sh(sizes).is(machine.sh("stat -c %s next/corten").ok().out.trim()).unwrap();
+    const SIZES_AND_COMMANDS: &str = r"
+for process in /proc/[0-9]*; do
+  case $(readlink $process/exe) in */corten) echo $(stat -Lc %s $process/exe) $(tr '\0\n' '  ' < $process/cmdline); esac
+done";
+    let size = machine.sh("stat -c %s next/corten").ok().out;
+    let processes = machine.sh(SIZES_AND_COMMANDS).ok().out;
+    // The machine's init is this tree's program too.
+    let components = Vec::from_iter(processes.lines().filter(|line| !line.ends_with(" test-machine")));
+    let is_next_build = |line: &&str| line.split(' ').next() == Some(size.trim());
+    assert!(!components.is_empty() && components.iter().all(is_next_build), "not {size}{processes}");
 }
 
 fn write_config(machine: &IsolatedMachine, has_dns: bool) {
