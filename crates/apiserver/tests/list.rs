@@ -226,6 +226,10 @@ async fn versions() {
 #[tokio::test]
 async fn a_continue_token_of_a_version_that_does_not_come() {
     use base64::Engine as _;
+    // Virtual time would reach the request's timeout before another process has responded.
+    if !prerequisites::has_builtin_store() {
+        return;
+    }
     let w = World::new().await;
     let token = r#"{"v":"meta.k8s.io/v1","rv":99999,"start":"a"}"#;
     let token = base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(token);
