@@ -19,6 +19,7 @@ mod it {
     mod renewals;
     mod server;
     mod spares;
+    mod survivor;
     mod urgent;
     mod v2;
     mod watch;

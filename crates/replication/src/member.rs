@@ -10,8 +10,8 @@ use components::etcd::repair;
 use etcd::disk::RealDisk;
 use etcd::raft::{ClientTls, Replica, Start, Wire, add_learner, probe, replace};
 use etcd::{Member, OpenError};
-use machine::cluster_store;
 use machine::configs::membership::MemberConfig;
+use machine::{cluster_store, snapshots};
 use process::world::World;
 use settings::Directory;
 use sha2::{Digest as _, Sha256};
@@ -166,8 +166,21 @@ async fn enroll(peers: &[String], name: &str, own_url: &str, tls: &ClientTls) ->
     }
 }
 
-/// Opens the store of a member that is not running, without peers, for reading.
+/// Reads what a member that is not running knows to be committed.
 pub fn read_stopped<T>(directory: &Directory, read: impl FnOnce(&etcd::Store) -> Result<T>) -> Result<T> {
+    let (store, replica) = open_without_peers(directory)?;
+    let result = read(&store);
+    replica.finish();
+    result
+}
+
+/// Saves a snapshot of a member that is not running, with every write that has reached it.
+pub fn save_stopped(directory: &Directory, file: &Path) -> Result<()> {
+    let (store, replica) = open_without_peers(directory)?;
+    replica.read_whole_log(|| snapshots::save(&store, file))?
+}
+
+fn open_without_peers(directory: &Directory) -> Result<(etcd::Store, Replica)> {
     let (path, raft) = (directory.store(), etcd::raft::Config::default());
     let disk = Arc::new(RealDisk::new(&path));
     anyhow::ensure!(
@@ -175,11 +188,7 @@ pub fn read_stopped<T>(directory: &Directory, read: impl FnOnce(&etcd::Store) ->
         "{} holds no member's store",
         path.display()
     );
-    let (store, replica) =
-        Replica::open(etcd::Config::default(), raft, disk, drop).map_err(|error| unreadable(error, &path))?;
-    let result = read(&store);
-    replica.finish();
-    result
+    Replica::open(etcd::Config::default(), raft, disk, drop).map_err(|error| unreadable(error, &path))
 }
 
 /// A member that goes on without its log's end would forget what it has promised to the others.

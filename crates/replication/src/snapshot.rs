@@ -38,7 +38,7 @@ pub fn save(directory: &Directory, file: Option<PathBuf>) -> Result<PathBuf> {
                 bail!("there is no store in {}", directory.store().display());
             }
             if settings.is_replicated() {
-                member::read_stopped(directory, |store| snapshots::save(store, &file))?;
+                member::save_stopped(directory, &file)?;
             } else {
                 let opened = datastore::open(&directory.store(), &world)?;
                 let saved = snapshots::save(&opened.store, &file);

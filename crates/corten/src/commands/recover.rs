@@ -56,9 +56,10 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
                 running.join(" and ")
             );
         }
-        std::fs::create_dir_all(&folder).with_context(|| format!("creating {}", folder.display()))?;
-        snapshots::save(store, &file)
+        Ok(())
     })?;
+    std::fs::create_dir_all(&folder).with_context(|| format!("creating {}", folder.display()))?;
+    member::save_stopped(&directory, &file)?;
     println!("saved this member's state in {}", file.display());
     if settings.role() == Role::Witness {
         println!(

@@ -231,11 +231,13 @@ fn a_witness_votes_and_one_survivor_recovers_the_cluster() {
 
     step("the survivor becomes a cluster of its own");
     b.corten(&["recover"], &[]).fails().has(&["Corten is running"]);
+    b.kubectl(&["create", "configmap", "last-write"], "").ok();
     b.kill();
     b.corten(&["recover"], &[]).fails().has(&["has a majority", "nothing was changed"]);
     witness.kill();
     b.corten(&["recover"], &[]).ok().has(&["only server"]);
     b.start();
+    b.kubectl(&["get", "configmap", "last-write"], "").ok();
     has_secret(b);
 
     step("it grows again, with a former server");

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use raft::eraftpb::{Entry as RaftEntry, EntryType, SnapshotMetadata};
-use raft::{Ready, StateRole};
+use raft::{GetEntriesContext, Ready, StateRole};
 
 use super::members;
 use super::reads::{Caller, ReplyResult};
@@ -178,6 +178,29 @@ impl Replica {
         if members && self.is_removed() {
             self.step_down();
         }
+    }
+
+    /// Calls `read` while the store of a member that was just opened shows all of its log, and then closes it.
+    ///
+    /// The commit index reaches the disk only with the next entry, so the last writes may have been acknowledged
+    /// although this member does not know that. The directory stays as it is: the others may yet replace those entries.
+    pub fn read_whole_log<T>(mut self, read: impl FnOnce() -> T) -> Result<T, Error> {
+        let result = self.show_unapplied().map(|()| read());
+        self.finish();
+        result
+    }
+
+    fn show_unapplied(&mut self) -> Result<(), Error> {
+        let malformed = || Error::History("the end of the replicated log is malformed".into());
+        let first = self.node.store().standing.index + 1;
+        let unapplied = self.node.raft.raft_log.entries(first, None, GetEntriesContext::empty(false));
+        for entry in unapplied.map_err(|_| malformed())? {
+            let entries = self.replay(&entry, &mut Vec::new()).ok_or_else(malformed)?;
+            self.locate(&entry, &entries);
+        }
+        let positions = self.shared.segments.positions().clone();
+        self.shared.replace(self.core.head.clone(), positions);
+        Ok(())
     }
 
     /// Applies an entry that this member has not sequenced.
