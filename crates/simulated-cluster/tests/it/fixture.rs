@@ -83,7 +83,12 @@ impl Fixture {
         self.runtime.block_on(async {
             let response = self.client.raw(request.body(body.into()).unwrap()).await.unwrap();
             let code = response.status().as_u16();
-            (code, serde_json::from_slice(&response.into_body().collect().await.unwrap().to_bytes()).unwrap())
+            let bytes = response.into_body().collect().await.unwrap().to_bytes();
+            // As upstream, a path that is not served yet gets no Status. A new CRD's path is one.
+            if code == 404 && bytes.starts_with(b"404 ") {
+                return (code, Value::Null);
+            }
+            (code, serde_json::from_slice(&bytes).unwrap())
         })
     }
 
